@@ -364,7 +364,8 @@ impl EntryOutcome {
 /// One line per entry that did not arrive, then the number of unlisted ones. The error of a failed transfer is omitted,
 /// because it is printed separately.
 pub(crate) fn failures(transfer: &Transfer) -> Vec<(EntryOutcome, String)> {
-    let overall = transfer.error.as_deref().filter(|_| transfer.state == TransferState::Failed).map(plain);
+    let overall =
+        if transfer.state == TransferState::Failed { transfer.error.as_deref().map(plain) } else { None };
     let mut lines = Vec::new();
     for failure in &transfer.failures {
         let error = plain(&failure.error);

@@ -98,7 +98,7 @@ impl WireBytes {
         is_scanned: bool,
         source: Option<&SampledSource>,
     ) -> Self {
-        let walked = source.filter(|_| sends_all_it_walks(request)).map(|source| source.bytes);
+        let walked = if sends_all_it_walks(request) { source.map(|source| source.bytes) } else { None };
         let stated = request.deadline.and_then(|deadline| deadline.expected_bytes);
         let expected = if is_scanned { None } else { walked.or(stated) };
         let total = counts.bytes_total.max(expected.unwrap_or(0));

@@ -92,7 +92,7 @@ impl Arbiter {
             let Share { weight, cap } = round.shares[at];
             let share = JobShare {
                 // The sender of an incoming job sets the weights in its own fair queue.
-                weight: weight.filter(|_| incoming.is_fetch).unwrap_or(0),
+                weight: if incoming.is_fetch { weight.unwrap_or(0) } else { 0 },
                 bytes_per_s: cap.map_or(0, |cap| leased_rate(cap, last.share.bytes_per_s)),
             };
             // The owner of a deadline waits for an answer, even for one that restricts nothing.
@@ -113,7 +113,10 @@ impl Arbiter {
 
     /// The last statement of a peer that sends to this node.
     fn statement(&self, incoming: &PeerJob) -> Option<Statement> {
-        let bytes_left = incoming.urgency.filter(|_| !incoming.is_fetch)?.bytes_left;
+        if incoming.is_fetch {
+            return None;
+        }
+        let bytes_left = incoming.urgency?.bytes_left;
         let known = self.answers.get(&incoming.serial).and_then(|answer| answer.statement);
         let new = Statement { bytes_left, received_bytes: incoming.counts.bytes_wire };
         Some(known.filter(|known| known.bytes_left == bytes_left).unwrap_or(new))

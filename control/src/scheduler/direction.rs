@@ -86,7 +86,10 @@ impl Direction {
             // A claim may have run before this process, and a new attempt counts from zero again.
             let recent_bytes =
                 last.as_ref().map_or(0, |last| claim.moved_bytes.saturating_sub(last.moved_bytes)) as f64;
-            let active_s = last.as_ref().filter(|_| recent_bytes == 0.0).map_or(now_s, |last| last.active_s);
+            let active_s = match &last {
+                Some(last) if recent_bytes == 0.0 => last.active_s,
+                _ => now_s,
+            };
             self.steering.record(&claim.path(), recent_bytes);
             let mut meter = last.map(|last| last.meter).unwrap_or_default();
             meter.add(recent_bytes);

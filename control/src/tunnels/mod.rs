@@ -127,7 +127,7 @@ impl Tunnels {
                 State::Listening => TunnelState::Listening,
                 State::Failed => TunnelState::Failed,
             },
-            last_error_ms: last_error_ms.filter(|_| last_error.is_some()),
+            last_error_ms: if last_error.is_some() { last_error_ms } else { None },
             last_error,
             connections: stats.open,
             connections_total: stats.opened,
@@ -188,7 +188,10 @@ impl Tunnels {
 
     /// Adds the tunnels of an enabled node that cannot or may not listen.
     pub(crate) fn add_blocked(&self, config: &Config, blocked: &mut Tally) {
-        for tunnel in self.stats(config).into_iter().filter(|_| config.enabled) {
+        if !config.enabled {
+            return;
+        }
+        for tunnel in self.stats(config) {
             let Some(reason) = tunnel.last_error else { continue };
             let cause = match tunnel.state {
                 TunnelState::Listening => continue,

@@ -37,8 +37,11 @@ impl EnforcedPath {
     /// Sets the lanes and their rates. Returns whether the program has recently scheduled the path's packets. It does
     /// not if they leave through an interface without `fq`, or if they are encapsulated or translated first.
     pub fn update(&mut self, lanes: BTreeSet<FlowKey>, rates: PathRates) -> bool {
-        let source =
-            lanes.first().filter(|_| rates.uplink_bytes_per_s > 0).map(|lane| source_key(&lane.local));
+        let source = if rates.uplink_bytes_per_s > 0 {
+            lanes.first().map(|lane| source_key(&lane.local))
+        } else {
+            None
+        };
         self.replace(lanes, source);
         if let Some(source) = source {
             self.maps.set_rates(source, PathRates { path_bytes_per_s: 0, ..rates });

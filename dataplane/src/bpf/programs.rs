@@ -259,7 +259,7 @@ impl Programs {
     /// The maps for the rates of paths, if the policy wants them enforced and an interface has `fq`.
     #[must_use]
     pub fn path_maps(&self) -> Option<Arc<PathMaps>> {
-        self.path_maps.clone().filter(|_| self.policy.paces_paths && !self.fq.is_empty())
+        if self.policy.paces_paths && !self.fq.is_empty() { self.path_maps.clone() } else { None }
     }
 
     /// Whether the socket program is attached.

@@ -220,7 +220,7 @@ impl PathDriver {
         }
         // The connection of a relayed lane leads to the relay, so its path is not one to the peer.
         let path = lane.path.as_ref().filter(|path| path.id.peer == peer);
-        let Some(path) = path.filter(|_| lane.direction == Direction::Dialled) else {
+        let (Some(path), Direction::Dialled) = (path, lane.direction) else {
             let arrival = Arrival {
                 label: lane.label,
                 instance: lane.instance,

@@ -68,7 +68,7 @@ pub fn start_stream_receiver(
             }
         };
         reply(Ok(()));
-        let (may_read_replaced, replaced) = (replaced.is_some(), replaced.filter(|_| baselines));
+        let (may_read_replaced, replaced) = (replaced.is_some(), if baselines { replaced } else { None });
         let (file, node) = (Arc::clone(sink.file()), Arc::clone(&shared));
         let target = OpenFile::of_target(Target::new(Arc::clone(&file)), DigestKind::Blake3)
             .held_by(node.holds.take(job));

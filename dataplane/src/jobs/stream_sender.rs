@@ -411,8 +411,11 @@ impl StreamSender {
         }
         if end {
             let mut record = [0; 8];
-            let length =
-                EntryExtension::ExitStatus(0).encode(&mut record).ok().filter(|_| self.has_succeeded);
+            let length = if self.has_succeeded {
+                EntryExtension::ExitStatus(0).encode(&mut record).ok()
+            } else {
+                None
+            };
             let appended = pack.append_with(whole, NAME, &record[..length.unwrap_or(0)], &[]);
             debug_assert!(appended.is_ok(), "a pack has room for the end");
             if matches!(

@@ -111,9 +111,10 @@ impl WatchPin {
 
     /// Pins the destination as soon as this job has created it.
     pub(super) fn pin_if_created(&mut self) {
-        let Some(ancestor) = self.found.as_ref().filter(|_| self.job.is_full && !self.exists()) else {
+        let Some(ancestor) = &self.found else { return };
+        if !self.job.is_full || self.exists() {
             return;
-        };
+        }
         let Ok(table) = MountTable::read() else { return };
         let created = Pin::take(&self.root, &table).filter(|pin| pin.is_of_directory(&self.root));
         // The file system may have been unmounted since the job began.

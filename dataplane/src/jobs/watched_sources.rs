@@ -51,7 +51,8 @@ impl WatchedSources {
             // A batch that starts at the source's parent would delete the copies of its listed paths.
             Ok(_) if pin.is_removed(&root, table) => Some("it was removed, or is not accessible".to_owned()),
             // Without deletions, a bare mount point does no harm.
-            Ok(missing) => missing.first().filter(|_| self.deletes).map(|mount| {
+            Ok(_) if !self.deletes => None,
+            Ok(missing) => missing.first().map(|mount| {
                 let point = Escaped(mount.point.as_os_str().as_bytes());
                 format!("the file system that was mounted at {point} inside it is gone")
             }),

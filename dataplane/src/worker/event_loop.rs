@@ -386,9 +386,9 @@ fn forward_baselines_query(cx: &Context, query: &BaselinesQuery<'_>) {
 fn forward_ping(cx: &mut Context, ping: &Ping<'_>) {
     let (peer, token) = (PeerName(ping.peer.into()), ping.token);
     let is_known = cx.node.config().peer(&peer).is_some();
-    match cx.node.tunnels.get().filter(|_| is_known) {
-        Some(tunnels) => tunnels.post(Message::Ping { peer, token }),
-        None => cx.control.pong(token, 0, "the peer is not configured: see `peers:` in the configuration"),
+    match cx.node.tunnels.get() {
+        Some(tunnels) if is_known => tunnels.post(Message::Ping { peer, token }),
+        _ => cx.control.pong(token, 0, "the peer is not configured: see `peers:` in the configuration"),
     }
 }
 

@@ -193,7 +193,7 @@ impl FileIo {
         let write =
             Operation::Write(Write { task, file, position, bytes: data.map(|data| cx.proactor.share(data)) });
         if let Some(cached) = self.cached.get_mut(&id) {
-            let preferred = cached.writer.filter(|_| cached.in_flight > 1);
+            let preferred = if cached.in_flight > 1 { cached.writer } else { None };
             cached.writer = Some(cx.io_threads.submit(write, preferred, cx.now));
         }
     }

@@ -53,4 +53,4 @@ usage: paths [ROW...] [OPTION...]
   --seconds N                  send N seconds of data instead of 12
   --log LEVEL                  print the nodes' logs at this level on standard error
   --set JSON                   merge this object into both nodes' configuration
-  --single-path                configure only the first address, as release 0.3.0 requires";
+  --single-path                configure only the first address";

@@ -1,5 +1,4 @@
-//! Completes the result of a transfer with its report. The responses of a daemon up to 0.4.0 also get causes here, so
-//! that the other modules never read a message.
+//! Completes the result of a transfer with its report.
 use std::collections::HashSet;
 
 use dwcp_api::{

@@ -246,7 +246,7 @@ pub(crate) async fn list(
     transfers.truncate(more);
     let has_more = transfers.len() == more;
     transfers.truncate(usize::from(limit));
-    let next_cursor = transfers.last().filter(|_| has_more).map(|last| last.id.to_string());
+    let next_cursor = if has_more { transfers.last().map(|last| last.id.to_string()) } else { None };
     Ok(json(StatusCode::OK, &TransferList { schema: TransferList::SCHEMA, transfers, next_cursor }))
 }
 

@@ -94,7 +94,7 @@ fn items<T: Default>(name: &str, keys: &[Key<T>], items: &[T], text: &mut String
     // An empty value must be written if the default is not empty. For example, `peers: []` allows no peer, but the
     // default allows all.
     let has_value = |key: &Key<T>, value: &str| !value.is_empty() || !key.text(&default).is_empty();
-    // Releases up to 0.5.0 refuse `named_only`, so it is written only if it is set.
+    // `named_only` is written only if it is set, as `dwcp peers add` stores it.
     let is_needed =
         |key: &Key<T>, value: &str| has_value(key, value) && (key.name, value) != ("named_only", "false");
     writeln!(text, "{name}:").expect("writing to a String cannot fail");

@@ -15,9 +15,9 @@ pub struct JobOptions {
     pub priority: Priority,
     /// A rate or a schedule; empty if there is no limit.
     pub bandwidth_limit: String,
-    /// The flags of release 0.1.0.
+    /// The flags that are tree options.
     pub tree: TreeOptions,
-    /// The filter rules that release 0.1.0 understands.
+    /// The plain filter rules.
     pub filters: Vec<Filter>,
     /// The limits on what the job may destroy.
     pub safeguards: Safeguards,
@@ -81,13 +81,13 @@ impl JobOptions {
     }
 }
 
-/// The flags of release 0.1.0 that are set.
+/// The tree options that are set.
 pub fn tree_flags(options: &TransferOptions) -> impl Iterator<Item = Opt> + use<> {
     let flags = tree_fields(&mut options.clone()).map(|(option, is_set)| is_set.then_some(option));
     flags.into_iter().flatten()
 }
 
-/// The JSON field of each flag of release 0.1.0. The list cannot grow, because older clients reject unknown fields.
+/// The JSON field of each tree option. The list cannot grow, because released clients reject unknown fields.
 pub fn tree_fields(options: &mut TransferOptions) -> [(Opt, &mut bool); 13] {
     [
         (Opt::SkipUnchanged, &mut options.skip_unchanged),

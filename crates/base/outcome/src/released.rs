@@ -88,12 +88,12 @@ pub fn omission_kind(reason: &str) -> CauseKind {
 /// Writes failures, one in each line.
 #[must_use]
 pub fn write(causes: &[Cause]) -> String {
-    let line = |cause: &Cause| match cause.leading_entry().filter(|_| !cause.kind.is_note()) {
-        Some(path) => {
+    let line = |cause: &Cause| match cause.leading_entry() {
+        Some(path) if !cause.kind.is_note() => {
             let path = &Escaped(path).to_string();
             FailedEntry { path, is_omitted: cause.kind.is_omission(), reason: &cause.detail() }.to_string()
         }
-        None => cause.to_string(),
+        _ => cause.to_string(),
     };
     causes.iter().map(line).collect::<Vec<_>>().join("\n")
 }
@@ -123,8 +123,9 @@ pub(crate) fn classified(cause: Cause) -> Cause {
     let errno = system.map(|(errno, _, _)| *errno);
     // rsync mode lists the file that did not fit, which a job's error names only at the start of its message.
     let before = cause.reason[..cause.reason.len() - clause.len()].strip_suffix(": ");
-    let Some(before) = before.filter(|_| kind == CauseKind::NoSpace && cause.path.is_empty()) else {
-        return Cause { kind, errno, ..cause };
+    let before = match before {
+        Some(before) if kind == CauseKind::NoSpace && cause.path.is_empty() => before,
+        _ => return Cause { kind, errno, ..cause },
     };
     let path = before.rsplit_once(": cannot ").map_or(before, |(path, _action)| path);
     exact(Cause { errno, ..Cause::new(kind, &cause.reason[path.len() + 2..]).with_path(path.as_bytes()) })

@@ -155,10 +155,12 @@ impl Sources {
     }
 
     /// Opens the sources of a watch that deletes. umount(2) fails while they are open, so it cannot succeed between the
-    /// last check and the moment at which an order, or a transfer at a node up to 0.5.0, takes its own pins.
+    /// last check and the moment at which an order takes its own pins.
     pub(crate) fn hold(&self) -> Vec<File> {
-        let held = self.roots.iter().filter(|_| self.deletes);
-        held.filter_map(|source| File::open(source.path().join(".")).ok()).collect()
+        if !self.deletes {
+            return Vec::new();
+        }
+        self.roots.iter().filter_map(|source| File::open(source.path().join(".")).ok()).collect()
     }
 }
 

@@ -165,7 +165,7 @@ impl Watcher {
     /// Whether a batch is due, but must wait for a program that has a file open.
     fn awaits_writer(&mut self, now: Duration) -> io::Result<bool> {
         let is_due = self.schedule.poll_timeout().is_some_and(|due_at| due_at <= now);
-        let writers = self.tree.as_mut().and_then(|tree| tree.writers.as_mut()).filter(|_| is_due);
+        let writers = if is_due { self.tree.as_mut().and_then(|tree| tree.writers.as_mut()) } else { None };
         let found =
             writers.and_then(|writers| writers.find(&self.sources, self.checkpoint_s)).map(<[u8]>::to_vec);
         // A file that is found only once belongs to a build that makes progress.

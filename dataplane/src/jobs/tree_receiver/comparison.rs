@@ -70,7 +70,10 @@ impl Store {
         // A sparse file that a write-only peer sent earlier has no content ID to be checked against.
         let has_no_id = is_sparse && chosen.left() == 0;
         self.node.hash_cache.take_unhashed(chosen, COMPARED_BYTES_MIN).or_else(|| {
-            let file = replaced.filter(|_| has_no_id)?.try_clone().ok()?;
+            if !has_no_id {
+                return None;
+            }
+            let file = replaced?.try_clone().ok()?;
             self.baseline_access.replaced_unhashed(&self.node, file)
         })
     }

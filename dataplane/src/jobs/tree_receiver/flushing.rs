@@ -138,7 +138,7 @@ impl Store {
     /// The time until a move should confirm the files that have arrived. It never does so during a publication.
     pub(super) fn next_checkpoint(&self) -> Option<Duration> {
         let is_possible = !self.unflushed.is_publishing && self.unflushed.failure.is_none();
-        self.receiver.as_ref().filter(|_| is_possible)?.next_checkpoint()
+        if is_possible { self.receiver.as_ref()?.next_checkpoint() } else { None }
     }
 
     /// Waits for the running publication, if any.

@@ -41,10 +41,10 @@ impl Store {
         let incoming = if is_on_smb { None } else { receiver.incoming_file(object) };
         let may_have_parts =
             self.files.len() + self.readings.len() < WITH_PARTS_MAX && !receiver.may_move(object);
-        let parts = incoming
-            .filter(|_| may_have_parts)
-            .map(|incoming| access.parts(node, incoming))
-            .unwrap_or_default();
+        let parts = match incoming {
+            Some(incoming) if may_have_parts => access.parts(node, incoming),
+            _ => Vec::new(),
+        };
         let chosen = if !parts.is_empty() {
             Chosen::Files(BaselineParts::new(parts))
         } else if let Some(OtherFiles::Aligned(files)) = &others {

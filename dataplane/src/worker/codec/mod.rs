@@ -137,7 +137,10 @@ impl Codec {
         wasted: Duration,
     ) -> Option<usize> {
         let path = self.policy.path(peer);
-        let conditions = self.policy.conditions(path).filter(|_| self.policy.compresses(path))?;
+        if !self.policy.compresses(path) {
+            return None;
+        }
+        let conditions = self.policy.conditions(path)?;
         let (since, object) = (Instant::now(), ObjectKey { job: chunk.meta.job, object: chunk.head.object });
         let (plain, out) = (cx.proactor.bytes(chunk.data()), &mut cx.scratch[CHUNK_START..]);
         let block =
@@ -160,7 +163,10 @@ impl Codec {
         pack: PackContents,
     ) -> Option<usize> {
         let path = self.policy.path(lane.peer);
-        let conditions = self.policy.conditions(path).filter(|_| self.policy.compresses(path))?;
+        if !self.policy.compresses(path) {
+            return None;
+        }
+        let conditions = self.policy.conditions(path)?;
         let (since, object, out) = (Instant::now(), ObjectKey::packs_of(job), &mut cx.scratch[PACK_START..]);
         let mut block = self
             .selection

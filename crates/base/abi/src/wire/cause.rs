@@ -246,7 +246,7 @@ impl CauseRecord<'_> {
 pub const CAUSES_MARK: u8 = 0;
 
 /// The first byte of a request to another member, if the caller reads causes. Requests start with JSON, which may begin
-/// with a space (RFC 8259, section 2), so releases up to 0.5.0 ignore this byte and never send it.
+/// with a space (RFC 8259, section 2), so the byte does not change them. Release 0.6.0 tests for it.
 pub const CALL_READS_CAUSES: u8 = b' ';
 
 /// The first byte of a refusal to such a caller. A [`CauseRecord`] without text follows, and then the service's own

@@ -263,8 +263,10 @@ impl Attributes {
         } else {
             "set its extended attributes"
         };
-        for (path, errno) in errors.iter().filter(|_| names_each) {
-            failures.push(EntryError::system(*errno, action, path).of(path, None));
+        if names_each {
+            for (path, errno) in errors.iter() {
+                failures.push(EntryError::system(*errno, action, path).of(path, None));
+            }
         }
         let count = *lacking;
         if !names_each || count > errors.len() as u64 {

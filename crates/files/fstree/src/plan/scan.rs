@@ -137,7 +137,7 @@ fn content(request: &Request, attempt: u32) -> ContentPolicy {
         only_announces: is_dry_run,
         attaches_digests: compares_content
             && (tree.has(TreeOptions::CHECKSUM) || sync.has(Flag::ListDigests)),
-        verified_bytes: sync.digest_bytes().filter(|_| is_dry_run),
+        verified_bytes: if is_dry_run { sync.digest_bytes() } else { None },
         is_skipped_by_time: tree.has(TreeOptions::SKIP_UNCHANGED) && !tree.has(TreeOptions::CHECKSUM),
         offers: may_skip_files(request, attempt) && !is_dry_run,
         // No receiver can copy from a volume.

@@ -115,5 +115,8 @@ pub(super) fn provided_header(kind: EntryKind, content: &Content) -> EntryHeader
 
 fn digest(path: &[u8], content: &Content, kind: DigestKind, size: u64) -> Result<Hash, EntryError> {
     let digest = content.digest(kind, size).map_err(|errno| EntryError::system(errno, "read it", path))?;
-    digest.filter(|_| content.has_same_stamp()).ok_or_else(|| changed_error(path))
+    match digest {
+        Some(digest) if content.has_same_stamp() => Ok(digest),
+        _ => Err(changed_error(path)),
+    }
 }

@@ -18,7 +18,8 @@ use crate::plan::read_once;
 /// Runs the installed rsync with this command line, after a note if there is a `reason`. It returns only on failure.
 pub(super) fn run(line: &Line, reason: Option<&str>) -> CliError {
     let depth: u8 = std::env::var(DEPTH).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
-    let Some(program) = find().filter(|_| depth < DEPTH_MAX) else {
+    let program = if depth < DEPTH_MAX { find() } else { None };
+    let Some(program) = program else {
         return CliError::new(Code::NoFarProgram, "this command needs rsync itself, which is not in PATH")
             .with_hint("install rsync; the link to dwcp may stay in an earlier directory of PATH");
     };

@@ -41,7 +41,7 @@ pub(super) fn printer(parsed: &ParsedOptions, verbosity: Verbosity, flow: Flow) 
         notation,
         console: console(parsed, verbosity)?,
         meter_scope: has_meter.then_some(scope),
-        backups: backups(parsed).filter(|_| info.backup > 0),
+        backups: if info.backup > 0 { backups(parsed) } else { None },
         flow,
         log: parsed.value(Opt::LogFile).map(|path| (LogFile::open(path), log_format)),
     };

@@ -49,7 +49,10 @@ impl Peer {
             path.route_fault.clone_from(&fault);
             if let Some(fault) = fault {
                 path.health.is_dial_fault = true;
-                outputs.extend(fail(path, now, fault).filter(|_| has_several));
+                let down = fail(path, now, fault);
+                if has_several {
+                    outputs.extend(down);
+                }
             } else {
                 path.forget_fault();
             }
@@ -208,7 +211,9 @@ impl Peer {
         }
         path.health.is_dial_fault = true;
         let down = fail(path, now, Fault { kind, text });
-        outputs.extend(down.filter(|_| has_several));
+        if has_several {
+            outputs.extend(down);
+        }
         let has_failed =
             |path: &Path| path.health.fault.is_some() && (path.id == id || path.of(usage).dialling == 0);
         if self.set.ranked().all(|(_, path)| has_failed(path)) {
@@ -226,16 +231,18 @@ impl Peer {
             let since = path.health.suspicion.map_or(now, |(_, since)| since);
             // The only path is left to TCP, which recovers from an outage without sending any task twice.
             path.health.suspicion =
-                path.liveness.suspicion(now).filter(|_| has_several).map(|kind| (kind, since));
+                if has_several { path.liveness.suspicion(now).map(|kind| (kind, since)) } else { None };
             path.lanes.retain(|usage, lanes| {
                 let is_wanted =
                     !matches!(usage, Usage::Link(_)) || self.demand.contains_key(&(*usage, Requester::Owner));
                 is_wanted || lanes.open + lanes.dialling > 0
             });
         }
-        for position in (0..self.set.paths.len()).filter(|_| has_several) {
-            self.give_up_dead_lanes(now, position, outputs);
-            self.give_up_slow_dials(now, position, outputs);
+        if has_several {
+            for position in 0..self.set.paths.len() {
+                self.give_up_dead_lanes(now, position, outputs);
+                self.give_up_slow_dials(now, position, outputs);
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! Splits the plaintext of a swarm lane into frames, and reassembles one item at a time. A TLS record that holds
 //! exactly one data frame is decrypted into the buffer from which the item is verified and written. Other data is copied
-//! there, such as that of release 0.3.0, whose frames straddle records.
+//! there, such as frames that straddle records.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::swarm::{Begin, DATA_BYTES_MAX, Frame, Item};
 use dwcp_order_storage::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX};

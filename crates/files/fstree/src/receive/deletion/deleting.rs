@@ -111,7 +111,7 @@ impl Deletion {
             &mut changes,
             &mut Failures::default(),
         );
-        self.needed.shortfall(&freed).filter(|_| changes.deleted > 0)
+        if changes.deleted > 0 { self.needed.shortfall(&freed) } else { None }
     }
 
     /// Fails if the number of deletions exceeds `--max-delete`. This includes `replaced`, the number of entries in
@@ -247,11 +247,13 @@ impl Deletion {
             );
         }
         dir_metadata_list.rewind(start);
-        for path in self.replaced.iter().filter(|_| delete_mode.is_some()) {
-            search.replaced(path);
-        }
-        for path in self.missing.iter().filter(|_| delete_mode.is_some()) {
-            search.missing(path);
+        if delete_mode.is_some() {
+            for path in &self.replaced {
+                search.replaced(path);
+            }
+            for path in &self.missing {
+                search.missing(path);
+            }
         }
         if !is_root_listed && (delete_mode.is_none() || sent.root) {
             search.directories(vec![b""]);

@@ -58,9 +58,10 @@ impl<'a> Group<'a> {
     /// Takes permits until another directory fits. Returns false if the group is full.
     fn make_room(&mut self, trees: usize) -> bool {
         while self.directories.count() >= self.directories_max(trees) {
-            let Some(permit) = Permit::take().filter(|_| self.permits.len() < PERMITS_MAX) else {
+            if self.permits.len() >= PERMITS_MAX {
                 return false;
-            };
+            }
+            let Some(permit) = Permit::take() else { return false };
             self.permits.push(permit);
         }
         self.entries.len() < ENTRIES_MAX
@@ -107,7 +108,7 @@ impl Receiver {
 
     fn stage_group(&mut self, group: &Group<'_>, unpacked: &mut Unpacked) -> Result<(), TreeError> {
         let is_blind = self.cx.plan.is_blind() || self.cx.plan.run == Run::List;
-        let root = self.cx.tree.destination.opened().filter(|_| !is_blind);
+        let root = if is_blind { None } else { self.cx.tree.destination.opened() };
         let (Some(root), [_, .., last]) = (root, &group.entries[..]) else {
             return group.entries.iter().try_for_each(|entry| {
                 let admission = self.gate.admit(&mut self.cx, &mut self.writer.placer, entry)?;
@@ -236,7 +237,7 @@ impl Receiver {
             || self.cx.plan.update.is_only_copy
             || self.cx.plan.metadata.rules.keeps_modes;
         let examiner = Examiner {
-            attributes: Some(&self.cx.attributes).filter(|_| self.cx.fake_super.is_none()),
+            attributes: if self.cx.fake_super.is_none() { Some(&self.cx.attributes) } else { None },
             // The later bases are read only if the first one has no match.
             compares_content: self.cx.plan.quick_check.reads_content()
                 && !self.cx.plan.update.keeps_existing()

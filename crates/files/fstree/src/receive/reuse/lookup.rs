@@ -177,7 +177,10 @@ impl Writer {
         entry: &Entry<'_>,
         replaces_file: bool,
     ) -> Option<OwnedFd> {
-        let root = cx.searched_tree().filter(|_| !cx.plan.hides_destination)?;
+        if cx.plan.hides_destination {
+            return None;
+        }
+        let root = cx.searched_tree()?;
         let wanted = Wanted { root: &root, entry, replaces_file };
         let is_large = Version::of_header(&entry.header).is_large();
         let search = Some(&mut self.reuse.search).filter(|search| is_large || search.has_budget())?;

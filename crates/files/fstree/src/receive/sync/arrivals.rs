@@ -86,7 +86,10 @@ impl Arrivals {
     }
 
     fn write(&self, cx: &mut Context) -> io::Result<()> {
-        let Some(file) = self.file.as_ref().filter(|_| self.expected.length() > 0) else { return Ok(()) };
+        if self.expected.length() == 0 {
+            return Ok(());
+        }
+        let Some(file) = &self.file else { return Ok(()) };
         let mut journal = Journal::open(file)?;
         self.expected
             .for_each(|expected| stored(cx, expected).iter().for_each(|record| journal.insert(record)))?;

@@ -123,7 +123,7 @@ impl InPlaceFile {
             held: Vec::new(),
             partial: None,
             is_persistent: true,
-            old_version: Some(Arc::clone(&self.file)).filter(|_| self.compared_bytes > 0),
+            old_version: if self.compared_bytes > 0 { Some(Arc::clone(&self.file)) } else { None },
             zeros: Zeros::Overwritten,
             is_on_smb: is_on_smb(&self.file),
         };

@@ -68,7 +68,9 @@ impl Examination<'_> {
             return Ok(without_records(stat, Body::File(Payload::Unread(Demand::FirstName))));
         }
         let mut records = examiner.records(&file, self.path, &stat);
-        records.error = records.error.filter(|_| is_new);
+        if !is_new {
+            records.error = None;
+        }
         if examiner.plan.records.access_times {
             records.list.push(&atime::record(&stat));
         }
@@ -191,7 +193,10 @@ impl Examination<'_> {
             Timestamps::Inconclusive => read() == Ok(digest),
             Timestamps::Modified => false,
         };
-        digest.filter(|_| is_consistent).ok_or_else(|| self.changed())
+        match digest {
+            Some(digest) if is_consistent => Ok(digest),
+            _ => Err(self.changed()),
+        }
     }
 
     /// The cold pages of a small file. The readers of a large one use [`crate::DropBehind`].

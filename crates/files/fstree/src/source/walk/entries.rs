@@ -129,7 +129,8 @@ impl Walk {
         name.has_rival = self.has_rival;
         name.is_listed = self.place.naming == Naming::Listed && self.plan.names_listed_paths();
         name.followed = self.followed.take().map(|(_, leaf)| leaf);
-        name.stat = self.known_stat.take().and_then(Result::ok).filter(|_| name.followed.is_none());
+        let known_stat = self.known_stat.take().and_then(Result::ok);
+        name.stat = if name.followed.is_none() { known_stat } else { None };
         Subject::Name(name)
     }
 

@@ -126,7 +126,7 @@ impl Frame {
     }
 
     pub(super) fn current_subdirectory(&mut self) -> Option<&mut Subdirectory> {
-        self.batch.subdirectories.front_mut().filter(|_| self.is_at_subdirectory)
+        if self.is_at_subdirectory { self.batch.subdirectories.front_mut() } else { None }
     }
 }
 

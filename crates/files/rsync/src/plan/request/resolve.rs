@@ -38,8 +38,8 @@ impl ParsedOptions {
             window.or(self.is_sync.then_some(0)).and_then(|seconds| u32::try_from(seconds).ok());
         // Before version 3.0, rsync needed -1 to delete nothing.
         let limit = |text: &str| if text == "-1" { Some(0) } else { text.parse().ok() };
-        safeguards.max_delete =
-            self.parse_value(Opt::MaxDelete, "a number", limit)?.filter(|_| options.delete);
+        let max_delete = self.parse_value(Opt::MaxDelete, "a number", limit)?;
+        safeguards.max_delete = if options.delete { max_delete } else { None };
         safeguards.backup_dir =
             self.value(Opt::BackupDir).map(|dir| path(dir, Opt::BackupDir)).transpose()?;
         let default_suffix = if safeguards.backup_dir.is_some() { "" } else { "~" };

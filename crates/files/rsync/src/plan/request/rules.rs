@@ -181,9 +181,11 @@ impl RuleList<'_> {
             output::error(&format!("dwcp: warning: the rule for '{}' {TRAILING_BLANK}", shown(rule.pattern)));
         }
         let Rules { plain, texts } = &mut self.rules;
-        match plain_action(rule).filter(|_| texts.is_empty()) {
-            Some(action) => plain.push(SyncRule { action, pattern, negated: rule.has(Modifier::Negated) }),
-            None => texts.push(PathText::new(rule.bytes().collect::<Vec<u8>>()).map_err(unusable)?),
+        match plain_action(rule) {
+            Some(action) if texts.is_empty() => {
+                plain.push(SyncRule { action, pattern, negated: rule.has(Modifier::Negated) })
+            }
+            _ => texts.push(PathText::new(rule.bytes().collect::<Vec<u8>>()).map_err(unusable)?),
         }
         if plain.len() + texts.len() > RULES_MAX {
             return Err(format!("more than {RULES_MAX} patterns; use fewer, more general ones"));

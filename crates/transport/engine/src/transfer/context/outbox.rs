@@ -108,10 +108,8 @@ impl Context {
                 let queued_tasks = lane.unacknowledged.len();
                 let is_stalled = lane.late || lane.unresponsive;
                 let is_full = lane.outbox.len() >= OUTBOX_BYTES_FREE;
-                let of_path = state
-                    .path(lane.path)
-                    .filter(|_| state.has_several_paths())
-                    .map(|path| (path.usage.role, self.frame_delay(lane, path)));
+                let path = if state.has_several_paths() { state.path(lane.path) } else { None };
+                let of_path = path.map(|path| (path.usage.role, self.frame_delay(lane, path)));
                 (is_stalled, is_full, of_path, lane.outbox.len() + busy, !is_fresh, queued_tasks)
             })
             .map(|(id, _)| id);

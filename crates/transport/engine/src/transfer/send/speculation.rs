@@ -26,13 +26,13 @@ impl SendSide {
         let is_long_path = cx.peers.get(job.peer).is_some_and(Peer::is_far);
         let window = cx.peers.speculative_window(job.peer);
         let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
-        if !is_long_path || send.attempt > 1 || job.owner == Owner::Remote || send.accepted {
+        if !is_long_path || window == 0 || send.attempt > 1 || job.owner == Owner::Remote || send.accepted {
             return;
         }
         let Some(object) = send.objects.get_mut(&number).filter(|object| object.speculated_to == 0) else {
             return;
         };
-        let Some(guess) = object.expected_baseline.filter(|_| window > 0) else { return };
+        let Some(guess) = object.expected_baseline else { return };
         let allowed = match guess.length {
             0 => window,
             // The driver expects a very small delta.
