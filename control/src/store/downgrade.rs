@@ -12,6 +12,10 @@ pub(crate) fn downgrade(location: &Location, target: usize) -> Result<(), StoreE
         return Err(StoreError::TooOld(target));
     }
     let (mut database, name): (Box<dyn Database>, String) = match location {
+        // Opening the file would create it, and the real database would stay as it is.
+        Location::File(file) if !file.exists() => {
+            return Err(StoreError::Missing(file.display().to_string()));
+        }
         Location::File(file) => (Box::new(sqlite::Sqlite::open(file)?), file.display().to_string()),
         Location::Server { server, .. } => (postgres::open(server)?, server.name()),
     };
@@ -56,6 +60,14 @@ mod tests {
         assert_eq!(structure(&found), structure(&expected));
         let unfinished = "SELECT count(*) FROM jobs WHERE finished_ms IS NULL";
         assert_eq!(found.query_row(unfinished, [], |row| row.get(0)), Ok(1));
+    }
+
+    #[test]
+    fn a_missing_database_is_not_created() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("control.db");
+        let error = downgrade(&Location::File(file.clone()), LAST_RELEASE).unwrap_err().to_string();
+        assert!(error.contains("--state-dir") && !file.exists(), "{error}");
     }
 
     #[test]

@@ -57,6 +57,9 @@ pub(crate) enum StoreError {
          version needs a backup that it has made"
     )]
     TooOld(usize),
+    /// `--downgrade` has found no database.
+    #[error("there is no database {0}; pass the node's state directory with --state-dir")]
+    Missing(String),
     /// The store cannot be opened.
     #[error(
         "the job store {file} cannot be used: {reason}. Free disk space or fix its permissions if that is the \

@@ -36,6 +36,9 @@ fn an_outdated_dialler_is_refused_and_the_jobs_for_it_wait() {
         assert_eq!(refuse.code, REFUSE_VERSION);
         assert_eq!(refuse.text, b"it needs DWCP 0.6.0 or later at both ends: upgrade this node, `b`");
         assert_waits_for_upgrade(&a, &id);
+        let output = a.output("sync --timeout=5 file b:data/");
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(30) && errors.contains("upgrade `b`"), "{errors}");
     });
 }
 

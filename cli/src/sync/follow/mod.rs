@@ -6,7 +6,7 @@ pub(super) mod report;
 use std::time::Duration;
 
 use dwcp_api::client::{Client, TransferEvent};
-use dwcp_api::{SafeguardedRequest, TransferId, TransferState};
+use dwcp_api::{CauseKind, SafeguardedRequest, TransferId, TransferState};
 use dwcp_rsync::{Ended, Printer};
 use tokio::time::Instant;
 
@@ -62,7 +62,9 @@ pub(super) async fn run(
                 Some(Ok(Some(TransferEvent::Progress(transfer)))) => {
                     let is_moving = matches!(transfer.state, TransferState::Running | TransferState::Finishing);
                     waiting_since = (!is_moving).then(|| waiting_since.unwrap_or_else(Instant::now));
-                    if transfer.state == TransferState::Interrupted && transfer.error != reason {
+                    // Other errors of a dial may pass before the attempt ends, but this one needs the operator.
+                    let needs_upgrade = transfer.cause.as_ref().is_some_and(|cause| cause.kind == CauseKind::NeedsUpgrade);
+                    if (transfer.state == TransferState::Interrupted || needs_upgrade) && transfer.error != reason {
                         reason.clone_from(&transfer.error);
                         let reason = plain(reason.as_deref().unwrap_or("interrupted"));
                         context.note(&format!("dwcp: {reason}; transfer {id} will be retried"));
@@ -90,7 +92,8 @@ pub(super) async fn run(
             }
             _ = ticks.tick() => {
                 display.tick();
-                if started.elapsed() > TICK / 2 && let Some(printer) = following.printer
+                if started.elapsed() > TICK / 2
+                    && let Some(printer) = following.printer
                     && let Some(transfer) = latest.as_deref()
                     && !live::waits_for_end(printer, transfer, started.elapsed())
                     && let Err(failure) = tail.print(route, transfer, printer, &display).await
