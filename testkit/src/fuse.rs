@@ -91,6 +91,14 @@ impl Mock {
         (state.quirks.fsync_delay, state.fsyncs_awaited) = (Duration::from_secs(20), count);
     }
 
+    /// From now on, a file in the root is overwritten before each `stat` of it. A real writer can be stalled for a whole
+    /// read.
+    pub fn keep_changing(&self, name: &str) {
+        let mut state = self.state.lock().unwrap();
+        let node = state.nodes[ROOT].children[name.as_bytes()];
+        state.nodes[node].keeps_changing = true;
+    }
+
     /// The largest number of delayed `fsync` calls that were in progress together.
     pub fn concurrent_fsyncs(&self) -> usize {
         self.state.lock().unwrap().fsyncs_peak
@@ -184,7 +192,7 @@ fn answer(mut device: &File, state: &Mutex<State>, request: &[u8]) -> bool {
 #[derive(Default)]
 struct State {
     quirks: Quirks,
-    /// By inode number; the root is 1.
+    /// By inode number.
     nodes: Vec<Node>,
     renamed_unsynced: usize,
     /// The delayed `fsync` calls that are waiting, and the most that ever did.
@@ -208,6 +216,8 @@ struct Node {
     is_dirty: bool,
     was_synced: bool,
     has_lost_a_write: bool,
+    /// See [`Mock::keep_changing`].
+    keeps_changing: bool,
 }
 
 impl Node {
@@ -227,6 +237,9 @@ impl State {
         let opened = vec![0; 16];
         if matches!(opcode, SETATTR | MKDIR | CREATE | WRITE | UNLINK | RMDIR | RENAME) {
             self.nodes[node].changed_ns = now_ns();
+        }
+        if opcode == GETATTR && self.nodes[node].keeps_changing {
+            self.write(node, 0, &now_ns().to_be_bytes())?;
         }
         match opcode {
             INIT if self.quirks.is_network => return Ok(network::init(body)),
@@ -403,6 +416,7 @@ fn u64s(values: &[u64]) -> Vec<u8> {
     values.iter().flat_map(|value| value.to_ne_bytes()).collect()
 }
 
+const ROOT: usize = 1;
 const SECOND_NS: u64 = 1_000_000_000;
 const WRITE_BYTES_MAX: u32 = 128 << 10;
 const BIG_WRITES: u32 = 1 << 5;

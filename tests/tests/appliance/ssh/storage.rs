@@ -4,6 +4,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Barrier, Once};
 
+use dwcp_testkit::fuse::{Mock, Quirks};
 use dwcp_testkit::{Need, OutputInTime as _, Process, process, require, until};
 
 use super::local::Host;
@@ -158,23 +159,18 @@ fn a_file_that_changes_once_arrives_whole_for_the_cost_of_the_change() {
 #[test]
 fn a_file_that_keeps_changing_never_replaces_its_copy_by_default() {
     let host = super::callers::host();
-    host.must("mkdir source; head -c 1M /dev/urandom > source/table; echo quiet > source/quiet");
-    let file = File::options().write(true).open(host.path().join("source/table")).unwrap();
-    // Each read has to send a quarter of the file, which takes much longer than the writer's pauses.
-    let change = |round: u64| {
-        let mut noise = vec![0; 256 << 10];
-        blake3::Hasher::new().update(&round.to_le_bytes()).finalize_xof().fill(&mut noise);
-        file.write_all_at(&noise, round % 4 * noise.len() as u64).unwrap();
-    };
-    let script = r#"exits() { wanted=$1; shift; code=0; "$@" -a --bwlimit=2000 || code=$?; test $code = $wanted; }
+    let Some(source) = Mock::mount(&host.path().join("source"), Quirks::default()) else { return };
+    host.must("head -c 1M /dev/urandom > source/table; echo quiet > source/quiet");
+    source.keep_changing("table");
+    let script = r#"exits() { wanted=$1; shift; code=0; "$@" -a 2> err || code=$?; cat err >&2; test $code = $wanted; }
         mkdir old; echo whole > old/table
         exits 23 dwcp sync source/ new/; test ! -e new/table; test -e new/quiet
+        grep 'changed while it was read' err
         exits 23 link/rsync source/ host:old/; test "$(cat old/table)" = whole; test -e old/quiet
         exits 23 link/rsync host:source/ new/; test -s new/table
         exits 0 link/rsync --inplace source/ host:old/; test $(wc -c < old/table) = 1048576
         test -z "$(find old new -name '.dwcp*')""#;
-    let errors = while_changing(&host, script, change);
-    assert!(errors.contains("changed while it was read"), "{errors}");
+    host.must(script);
 }
 
 #[test]
