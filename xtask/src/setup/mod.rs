@@ -87,6 +87,8 @@ impl Group {
                 "procps",
                 "chromium",
                 "chromium-driver",
+                // Relays the browser's connection from another account.
+                "socat",
                 // Applications for the tunnel tests. redis-tools includes the server binary and starts no service.
                 "python3",
                 "git",
