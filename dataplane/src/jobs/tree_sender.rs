@@ -3,6 +3,7 @@ mod comparison;
 mod copies;
 mod objects;
 mod prefetch;
+mod signatures;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::mem::take;
@@ -10,10 +11,9 @@ use std::sync::Arc;
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ErrorCode, ObjectEnd, Signature, SyncFlag, TreeOptions};
+use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ErrorCode, ObjectEnd, SyncFlag, TreeOptions};
 use dwcp_compression::{id_of_digest, parts_of};
-use dwcp_engine::{FileId, FoundObject, Hash, JobKey, Offers, Owner};
+use dwcp_engine::{FileId, FoundObject, Hash, JobKey, Offers, Owner, SegmentRange};
 use dwcp_outcome::list;
 use dwcp_sys::limits::descriptors_within;
 
@@ -26,7 +26,7 @@ use crate::files::stalls::ThreadWatch;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use crate::sync_node::Temporary;
 use copies::Copies;
-use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
+use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureRequest, estimate_delta};
 use dwcp_fstree::{Content, DigestKind, Filled, Limits, Request, ScanPlan, ScanPolicies, Scanner};
 use objects::{Check, Inspected, SourceFile};
 use prefetch::Prefetcher;
@@ -156,6 +156,8 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
             copies: Copies::default(),
             sparse: HashSet::new(),
             compared: HashMap::new(),
+            unhashed: Vec::new(),
+            unsigned: Vec::new(),
             signature_requests: HashMap::new(),
             queued_requests: VecDeque::new(),
             digest_kind: policies.content.digest_kind,
@@ -205,6 +207,10 @@ struct Scan {
     sparse: HashSet<u64>,
     /// The baselines of objects that are or were compared by segments.
     compared: HashMap<u64, Arc<PreparedBaseline>>,
+    /// The segments to hash once no command is waiting.
+    unhashed: Vec<SegmentRange>,
+    /// The objects in `signature_requests` that are cut into chunks at the same point.
+    unsigned: Vec<u64>,
     /// Objects with a signature request in flight.
     signature_requests: HashMap<u64, (FileId, SignatureRequest)>,
     /// Objects that wait for a free request slot.
@@ -213,10 +219,6 @@ struct Scan {
 
 /// Limit on a job's announced and unfinished objects. Each is an open file on both sides.
 pub(crate) const OBJECTS_MAX: u32 = 128;
-
-/// Maximum number of signature requests in flight, at up to three megabytes each. It covers half of the objects of a
-/// pack.
-const QUESTIONS_MAX: usize = 32;
 
 /// A file of this size without a known baseline waits for the receiver's reply. The RTT hardly adds to its transfer
 /// time, but speculative chunks could exceed all changes if the receiver has an old version.
@@ -233,6 +235,8 @@ impl Scan {
             self.run_checks();
             self.close_ended();
             self.fill_if_ready();
+            self.hash_segments();
+            self.read_ahead_of_signatures();
             if let Some(tracker) = &mut self.current_file {
                 tracker.publish(|object| self.sources.contains_key(&object));
             }
@@ -256,7 +260,7 @@ impl Scan {
                 self.prefetcher.on_read(object);
                 self.checks.push(Check { object, kind: self.digest_kind.of_object(is_sparse), digest });
             }
-            ScanCommand::HashSegments(range) => self.hash_segments(range),
+            ScanCommand::HashSegments(range) => self.unhashed.push(range),
             ScanCommand::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
             ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
             ScanCommand::Reread { object } => self.reread(object),
@@ -424,17 +428,7 @@ impl Scan {
                 return;
             }
         }
-        if self.signature_requests.len() >= QUESTIONS_MAX {
-            return self.queued_requests.push_back((object, file, baseline));
-        }
-        let Some(source) = self.sources.get(&object) else { return self.prepared(object, None) };
-        let mut request = SignatureRequest::new(Arc::clone(&source.content), baseline);
-        self.reply(TreeReply::Unknown { job: self.job, object, seed: request.seed() });
-        match request.read_ahead() {
-            Ok(()) => drop(self.signature_requests.insert(object, (file, request))),
-            // The worker that reads the chunks will report the error.
-            Err(_) => self.prepared(object, None),
-        }
+        self.request_signature(object, file, baseline);
     }
 
     fn prepared(&mut self, object: u64, found: Option<(FileId, PreparedBaseline)>) {
@@ -453,33 +447,6 @@ impl Scan {
     /// Records that the receiver's baseline has nothing in common with an object.
     fn note_unrelated(&mut self, object: u64) {
         self.sources.entry(object).and_modify(|source| source.baseline = None);
-    }
-
-    fn on_signature(&mut self, object: u64, part: &[u8]) {
-        let Some((_, request)) = self.signature_requests.get_mut(&object) else { return };
-        let progress =
-            Signature::decode(part).map_or(SignatureProgress::Unavailable, |part| request.add_part(&part));
-        if progress == SignatureProgress::Incomplete {
-            return;
-        }
-        let Some((file, request)) = self.signature_requests.remove(&object) else { return };
-        let shared =
-            if progress == SignatureProgress::Complete { request.shared().ok().flatten() } else { None };
-        if self.compared.contains_key(&object) {
-            self.use_moved_ranges(object, shared);
-        } else {
-            self.prepared(object, shared.map(|shared| (file, PreparedBaseline::remote(shared))));
-        }
-        self.request_next_signatures();
-    }
-
-    /// Fills free request slots. A waiting object may no longer need a signature, in which case the next one is tried.
-    fn request_next_signatures(&mut self) {
-        while self.signature_requests.len() < QUESTIONS_MAX
-            && let Some((object, file, baseline)) = self.queued_requests.pop_front()
-        {
-            self.prepare(object, file, baseline);
-        }
     }
 
     /// Offers a delivered file to the baseline store, unless the job removes it.
@@ -519,15 +486,5 @@ impl Scan {
             self.run_checks();
         }
         self.ended.extend(self.sources.remove(&object));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn all_objects_of_a_pack_are_asked_about_in_two_round_trips() {
-        assert!(2 * QUESTIONS_MAX >= Limits::default().objects_per_pack_max);
     }
 }

@@ -13,7 +13,7 @@ use dwcp_fstree::{Content, DigestKind};
 pub use copier::SegmentCopier;
 pub use ranges::ComparedRanges;
 
-/// Smallest size of a file and its baseline at which they are compared. The signature of a smaller file has chunks of
+/// Smallest size of a file and its baseline at which they are always compared first. The signature of a smaller file has chunks of
 /// at most half a page, and finds moved data in the same pass.
 pub const COMPARED_BYTES_MIN: u64 = 64 << 20;
 

@@ -29,6 +29,10 @@ const LENGTH_MIN: u64 = 2 * SAMPLED_BYTES;
 /// Encodes samples of a file against the baseline and estimates the saving.
 pub fn estimate_delta(file: &Content, against: &PreparedBaseline) -> DeltaEstimate {
     let length = file.size();
+    // A signature has shown exactly which bytes the receiver has.
+    if let Some(shared) = against.shared_bytes().filter(|_| length >= LENGTH_MIN) {
+        return worth(length.saturating_sub(shared), length);
+    }
     let Some(limits) = Limits::new(SAMPLE_BYTES, 1000).ok().filter(|_| length >= LENGTH_MIN) else {
         return DeltaEstimate::Most;
     };

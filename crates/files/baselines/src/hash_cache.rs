@@ -107,13 +107,15 @@ impl BaselineParts {
 }
 
 impl HashCache {
-    /// Takes a single file of at least `length_min` bytes as a baseline without a content ID, unless its ID is cached.
+    /// Takes a single file as a baseline without a content ID, unless it is empty or its ID is cached.
     /// A file that is restricted to one content must be hashed, and is left in `parts`.
-    pub fn take_unhashed(&self, parts: &mut BaselineParts, length_min: u64) -> Option<FileBaseline> {
+    pub fn take_unhashed(&self, parts: &mut BaselineParts) -> Option<FileBaseline> {
         let is_single = parts.hashed.is_empty() && parts.unhashed.len() == 1;
         let pending = parts.unhashed.pop_front_if(|pending| {
-            let is_large = pending.walk.length >= length_min;
-            is_single && is_large && pending.only.is_none() && !self.lock().contains_key(&pending.seen)
+            is_single
+                && pending.walk.length > 0
+                && pending.only.is_none()
+                && !self.lock().contains_key(&pending.seen)
         })?;
         FileBaseline::unhashed(pending.file.into()).ok()
     }

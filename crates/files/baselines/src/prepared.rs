@@ -244,6 +244,14 @@ impl PreparedBaseline {
         self.compared.as_ref()
     }
 
+    /// The bytes that the file shares with a baseline from [`Self::remote`].
+    pub(crate) fn shared_bytes(&self) -> Option<u64> {
+        match &self.kind {
+            Kind::Remote(shared) => Some(shared.bytes()),
+            Kind::Whole { .. } | Kind::Large { .. } => None,
+        }
+    }
+
     /// The content ID of the local baseline, or `None` if only the receiver has it.
     #[must_use]
     pub fn content(&self) -> Option<ContentId> {

@@ -172,6 +172,12 @@ impl SignatureRequest {
         self.assembler.seed
     }
 
+    /// The device number of the local file.
+    #[must_use]
+    pub fn device(&self) -> u64 {
+        self.file.stamp().device
+    }
+
     /// Chunks the local file while the request is in flight.
     ///
     /// # Errors

@@ -106,7 +106,10 @@ impl Store {
     /// Completes the content of an object, and reads it back if the engine asks for that.
     fn conclude_writes(&mut self, object: u64, digest: Hash, verify: bool) -> Result<(), Refusal> {
         if let Some(receiver) = &mut self.receiver {
-            receiver.complete_append(object).map_err(Refusal::from)?;
+            // Otherwise the last byte is written with the flush, at the same time as those of other files.
+            if verify {
+                receiver.complete_append(object).map_err(Refusal::from)?;
+            }
             if digest == ObjectEnd::CHANGED && receiver.accept_changed(object).map_err(Refusal::from)? {
                 return Ok(());
             }

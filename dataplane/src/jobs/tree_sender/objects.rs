@@ -19,6 +19,12 @@ pub(super) struct SourceFile {
     pub(super) reread: Option<Box<Reread>>,
 }
 
+impl SourceFile {
+    pub(super) fn device(&self) -> u64 {
+        self.content.stamp().device
+    }
+}
+
 /// An object that is ready for the workers.
 pub(super) struct Inspected {
     pub(super) found: FoundObject,

@@ -135,7 +135,11 @@ impl DeltaEncoding {
         }
         let request = self.queue.pop_startable()?;
         let peer = request.lane.peer;
-        let options = policy.delta_options(policy.path(peer), policy.backlog(peer, cx.now));
+        let options = if self.queue.is_behind() {
+            policy.quick_delta_options(policy.path(peer))
+        } else {
+            policy.delta_options(policy.path(peer), policy.backlog(peer, cx.now))
+        };
         let Some(mut encode) = self.prepare(&request, options, limits) else { return Some(request) };
         encode.workspace.plain.clear();
         encode.workspace.plain.extend_from_slice(cx.proactor.bytes(request.chunk.data()));

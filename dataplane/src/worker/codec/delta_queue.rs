@@ -49,7 +49,12 @@ impl<T: Copy> DeltaQueue<T> {
         self.waiting.remove(position)
     }
 
-    /// Takes a request that  cannot run until a stall is over.
+    /// Whether further lanes wait for the thread.
+    pub(super) fn is_behind(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Takes a request that cannot run until a stall is over.
     pub(super) fn pop_stalled(&mut self) -> Option<Request<T>> {
         let position = self.waiting.iter().position(|request| self.is_stalled(request.file))?;
         self.waiting.remove(position)

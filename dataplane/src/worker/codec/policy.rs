@@ -136,6 +136,15 @@ impl CodecPolicy {
         DeltaOptions { level, repeats: self.has_portfolio, archives }
     }
 
+    /// As [`Self::delta_options`], while lanes wait for the encoder. The measured rate is then that of the encoder and not
+    /// that of the path. It would raise the level, which would lower the rate further.
+    pub(super) fn quick_delta_options(&self, path: PathEstimate) -> DeltaOptions {
+        let is_peak = !path.is_long && path.limit_bytes_per_s == path.bytes_per_s;
+        let limit_bytes_per_s = if is_peak { None } else { path.limit_bytes_per_s };
+        let level = self.delta_options(PathEstimate { limit_bytes_per_s, ..path }, Duration::ZERO).level;
+        DeltaOptions { level, ..self.delta_options(path, Duration::ZERO) }
+    }
+
     pub(super) fn record_delta(&mut self, delta: Encoded, plain_length: usize) {
         if delta.codec == BlockCodec::Archive {
             self.unpacked_bytes = self.unpacked_bytes.saturating_add(plain_length);
@@ -245,6 +254,15 @@ mod tests {
         let measured = PathEstimate { bytes_per_s: Some(1_000_000), ..UNKNOWN_SHORT };
         assert_eq!(encodes_after(PeerId(2), measured, 2), [true; 2]);
         assert_eq!(policy.path(PeerId(2)).delta_level(Duration::ZERO), 9);
+    }
+
+    #[test]
+    fn a_slow_encoder_does_not_raise_its_own_level() {
+        let (mut policy, peer) = (policy(3, true), PeerId(1));
+        policy.set_path(peer, PathEstimate { bytes_per_s: Some(1_000_000), ..UNKNOWN_SHORT });
+        assert_eq!(policy.quick_delta_options(policy.path(peer)).level, 3);
+        let bottleneck = PathEstimate { limit_bytes_per_s: Some(1_000_000), ..SLOW };
+        assert_eq!(policy.quick_delta_options(bottleneck).level, 9);
     }
 
     #[test]

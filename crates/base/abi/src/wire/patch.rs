@@ -25,9 +25,9 @@ records! {
         /// The file's index in the offer, from 0.
         pub index: u16,
         /// The old version's size. If it is 0, `sums` is instead a bitmap of the files from `index` on. A set bit means
-        /// that the receiver may have an old version that it has not described, because the signature did not fit the
-        /// reply or the old version has another name. The sender may then offer the file again with its digest
-        /// ([`super::ContentDigest`]).
+        /// that the receiver may have an old version that it has not described. The sender may then offer the file
+        /// again, with its digest ([`super::ContentDigest`]). If a reply has two bitmaps, the second has the files whose
+        /// signatures did not fit, and their offers need no digest.
         pub length: u32,
         /// [`BLOCK_SUM_BYTES`] bytes per block.
         pub sums: &'a [u8],

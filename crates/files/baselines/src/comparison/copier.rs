@@ -165,7 +165,13 @@ impl SegmentCopier {
                 continue;
             };
             let wanted = WantedSegment { baseline: &self.baseline, hasher: &hasher, range, offset, tag };
-            let found = if writes {
+            // The file has grown, and the segment starts as the baseline's last one. A search would find nothing.
+            let has_grown = offset + u64::from(length) > self.baseline.length()
+                && self.read_padded(offset, bytes)
+                && tag.anchor.is_some_and(|(start, _)| bytes.starts_with(&start));
+            let found = if has_grown {
+                None
+            } else if writes {
                 self.shift.find(&wanted, bytes)
             } else {
                 // A segment that is not written must already be at its offset.
@@ -173,7 +179,7 @@ impl SegmentCopier {
             };
             let Some((leaf, distance)) = found else {
                 // The sender copies unchanged pages only from equal offsets.
-                let is_read = self.baseline.read(offset, bytes).is_ok();
+                let is_read = has_grown || self.read_padded(offset, bytes);
                 segments.push(if is_read {
                     ComparedSegment::Differs(hasher.sums(bytes))
                 } else {
@@ -201,6 +207,14 @@ impl SegmentCopier {
             }
         }
         Ok(segments)
+    }
+
+    /// Reads the baseline at `offset`, with zeros after its end. Returns false if it has no data there.
+    fn read_padded(&self, offset: u64, bytes: &mut [u8]) -> bool {
+        let length = self.baseline.length().saturating_sub(offset).min(bytes.len() as u64);
+        let (data, padding) = bytes.split_at_mut(length as usize);
+        padding.fill(0);
+        length > 0 && self.baseline.read(offset, data).is_ok()
     }
 
     /// Reflinks the full segments at these ascending offsets.

@@ -1,6 +1,7 @@
 //! The ranges of a compared file that the receiver's baseline has. The comparison adds them while workers encode the
 //! file's chunks.
 use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use dwcp_abi::wire::{PAGE_BYTES, SEGMENT_BYTES};
@@ -54,19 +55,14 @@ impl ComparedRanges {
         let (segment, page) = (u64::from(SEGMENT_BYTES), PAGE_BYTES as u64);
         let (moved, mut copies) = (self.moved.get().map_or(&[][..], Vec::as_slice), Vec::new());
         for start in (offset / segment * segment..offset + length).step_by(SEGMENT_BYTES as usize) {
-            let end = start + segment;
-            if let Some(&bitmap) = self.lock().bitmaps.get(&start) {
-                let unchanged = (0..segment / page).filter(|index| bitmap >> index & 1 == 1);
-                for target in unchanged.map(|index| start + index * page) {
+            let unchanged = self.lock().bitmaps.get(&start).copied().unwrap_or(0);
+            for index in 0..segment / page {
+                let target = start + index * page;
+                if unchanged >> index & 1 == 1 {
                     push(&mut copies, Copied { target, base: target, length: page });
+                } else {
+                    push_within(&mut copies, moved, target..target + page);
                 }
-                continue;
-            }
-            let first = moved.partition_point(|part| part.target + part.length <= start);
-            for part in moved[first..].iter().take_while(|part| part.target < end) {
-                let target = part.target.max(start);
-                let length = (part.target + part.length).min(end) - target;
-                push(&mut copies, Copied { target, base: part.base + (target - part.target), length });
             }
         }
         copies
@@ -74,6 +70,16 @@ impl ComparedRanges {
 
     fn lock(&self) -> MutexGuard<'_, RecentPages> {
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Appends the parts of `moved` that lie in `range`.
+fn push_within(copies: &mut Vec<Copied>, moved: &[Copied], range: Range<u64>) {
+    let first = moved.partition_point(|part| part.target + part.length <= range.start);
+    for part in moved[first..].iter().take_while(|part| part.target < range.end) {
+        let target = part.target.max(range.start);
+        let length = (part.target + part.length).min(range.end) - target;
+        push(copies, Copied { target, base: part.base + (target - part.target), length });
     }
 }
 
@@ -98,7 +104,7 @@ mod tests {
     const PAGE: u64 = PAGE_BYTES as u64;
 
     #[test]
-    fn pages_take_precedence_over_moved_ranges_in_their_segment() {
+    fn moved_ranges_fill_the_gaps_between_unchanged_pages() {
         let ranges = ComparedRanges::default();
         ranges.add_pages(&[UnchangedPages { offset: SEGMENT, bitmap: 0b1011 }]);
         ranges.set_moved(vec![Copied { target: 5, base: 7, length: 4 * SEGMENT }]);
@@ -107,8 +113,9 @@ mod tests {
         let expected = [
             (5, 7, SEGMENT - 5),
             (SEGMENT, SEGMENT, 2 * PAGE),
+            (SEGMENT + 2 * PAGE, SEGMENT + 2 * PAGE + 2, PAGE),
             (SEGMENT + 3 * PAGE, SEGMENT + 3 * PAGE, PAGE),
-            (2 * SEGMENT, 2 * SEGMENT + 2, 2 * SEGMENT),
+            (SEGMENT + 4 * PAGE, SEGMENT + 4 * PAGE + 2, 3 * SEGMENT - 4 * PAGE),
         ];
         assert_eq!(copies, expected);
     }

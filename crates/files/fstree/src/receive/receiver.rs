@@ -250,6 +250,7 @@ impl Receiver {
         unpacked: &mut Unpacked,
     ) -> Result<(), TreeError> {
         self.writer.staged.start_writes();
+        self.writer.flush_in_place(&mut self.cx, unpacked);
         self.writer.placer.protection.first_versions.sync();
         unpacked.offered.close();
         self.cx.ledger.totals.failed += unpacked.failures.len() as u64;

@@ -161,6 +161,8 @@ pub(super) struct Inline {
     pub(super) length: usize,
     /// The entry has the content of one version: it is no delta, and is not marked as changed.
     pub(super) is_plain: bool,
+    /// Whether it differs from the old version whose signature the receiver has sent.
+    pub(super) is_edited: Option<bool>,
     /// The [key](super::duplicates::content_key) of the content, if the job was looking for duplicates.
     pub(super) key: Option<u64>,
 }

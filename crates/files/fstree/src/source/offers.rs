@@ -2,8 +2,10 @@
 //! only if the receiver requests it. All files of a pack form one offer, and several offers are in flight at once. Used
 //! by the scanner.
 //!
-//! If the reply has the signature of a file's old version, the file is sent as a delta. A file is offered a second time
-//! - with its digest, if its signature did not fit into the reply or the receiver may have it under another name;
+//! If the reply has the signature of a file's old version, the file is sent as a delta. A file is offered again
+//! - with its digest, if the receiver may have it under another name;
+//! - if its signature did not fit into the reply. It then gets a digest if many files have only been touched, so that the
+//!   receiver can keep them;
 //! - after the walk, if it is missing and has hard links, because the receiver may have one of the other names.
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -58,6 +60,10 @@ pub(crate) struct OfferState {
     /// The expected size of the signatures for this pack's repeated offers, assuming that the old versions have the
     /// same sizes.
     signature_bytes: usize,
+    /// The files that had an old version with another size or mtime, and whose content has been compared with it.
+    compared: u64,
+    /// Those of them that had other content.
+    edited: u64,
     /// Counts that have not been reported to the engine yet.
     counts: Offers,
 }
@@ -75,7 +81,9 @@ pub(crate) struct Offer {
     pub(crate) old_version: Option<Box<OldVersion>>,
     /// Set if the file has other names, which are sent as links to this one.
     pub(crate) linked: Option<Linked>,
-    is_again: bool,
+    /// The number of its earlier offers.
+    repeats: u8,
+    has_digest: bool,
     /// It was offered as a copy of another entry.
     pub(super) is_copy: bool,
 }
@@ -99,7 +107,10 @@ const FULL_OFFERS_PER_PACK: usize = 4;
 /// The limit on offers in flight. The paths of their files stay in memory.
 const IN_FLIGHT_MAX: usize = 8;
 /// The same limit while files are offered again, because such packs hold few files.
-const REOFFERS_IN_FLIGHT_MAX: usize = 16;
+/// A receiver remembers 64 replies.
+const REOFFERS_IN_FLIGHT_MAX: usize = 48;
+/// How often a file may be offered again.
+const REPEATS_MAX: u8 = 2;
 /// The limit on files that wait for the end of the walk (about 3 MB). Further ones are sent immediately.
 const LATE_MAX: usize = 1 << 14;
 
@@ -142,8 +153,11 @@ impl OfferState {
     /// Records a file that was added to the pack as an offer.
     pub(super) fn note(&mut self, path: &[u8], name: &Name, size: u64, linked: Option<Linked>) {
         let earlier = name.offer();
-        if earlier.is_some_and(Offer::needs_digest) {
-            self.signature_bytes += OLD_VERSION_SIGNATURE_BYTES + block_sums_bytes(size as usize);
+        if let Some(earlier) = earlier.filter(|earlier| earlier.old_version.is_some()) {
+            let bytes = OLD_VERSION_SIGNATURE_BYTES + block_sums_bytes(size as usize);
+            // A touched file needs no signature. If the guess is wrong, the last offer has room for it.
+            let is_guess = earlier.is_unsigned() && earlier.has_digest && earlier.repeats + 1 < REPEATS_MAX;
+            self.signature_bytes += if is_guess { self.edited_share_of(bytes) } else { bytes };
         }
         let root = earlier.map(|offer| &offer.root).or(self.root.as_ref());
         self.counts.offered.add(size);
@@ -154,16 +168,28 @@ impl OfferState {
             size,
             old_version: None,
             linked,
-            is_again: earlier.is_some(),
+            repeats: earlier.map_or(0, |earlier| earlier.repeats + 1),
+            has_digest: earlier.is_some_and(|earlier| earlier.has_digest),
             is_copy: false,
         });
+    }
+
+    /// Records whether a file that had a signature has differed from its old version.
+    pub(super) fn note_compared(&mut self, is_edited: bool) {
+        self.compared += 1;
+        self.edited += u64::from(is_edited);
+    }
+
+    /// The part of `bytes` that belongs to edited files, with a margin for an error of the sample.
+    fn edited_share_of(&self, bytes: usize) -> usize {
+        (2 * bytes as u64 * (self.edited + 1) / (self.compared + 1)).min(bytes as u64) as usize
     }
 
     /// Records that the latest offer is that of a copy. If the receiver requests the file, it is sent.
     pub(super) fn mark_copy(&mut self) {
         if let Some(offer) = self.filling.last_mut() {
             offer.is_copy = true;
-            offer.is_again = true;
+            offer.repeats = REPEATS_MAX;
         }
     }
 
@@ -200,20 +226,24 @@ impl OfferState {
             if bits >> (index % 8) & 1 == 0 {
                 self.counts.held.add(offer.size);
                 self.refused_copies -= i64::from(offer.is_copy);
+                if offer.has_digest {
+                    self.note_compared(false);
+                }
                 continue;
             }
             offer.old_version = old_versions.remove(&index).map(Box::new);
             self.refused_copies += i64::from(offer.is_copy);
+            let (is_first, may_repeat) = (offer.repeats == 0, offer.repeats < REPEATS_MAX);
             match offer.old_version.as_deref() {
-                None | Some(OldVersion::Unknown)
-                    if offer.linked.is_some() && !offer.is_again && self.late.len() < LATE_MAX =>
-                {
+                Some(OldVersion::Signature { .. }) => self.wanted.push_back(offer),
+                _ if offer.linked.is_some() && is_first && self.late.len() < LATE_MAX => {
                     let queue = if self.keeps_order { &mut self.again } else { &mut self.late };
                     queue.push_back(offer);
                 }
-                Some(OldVersion::Unknown) if !offer.is_again && offer.size >= BYTES_MIN => {
+                Some(OldVersion::Unknown) if may_repeat && !offer.has_digest && offer.size >= BYTES_MIN => {
                     self.again.push_back(offer)
                 }
+                Some(OldVersion::Unsigned) if may_repeat => self.again.push_back(offer),
                 _ => self.wanted.push_back(offer),
             }
         }
@@ -244,7 +274,13 @@ impl OfferState {
     /// The next file to examine for a repeated offer.
     pub(super) fn next_repeated(&mut self, is_walked: bool) -> Option<Entry> {
         let queue = if self.again.is_empty() && is_walked { &mut self.late } else { &mut self.again };
-        let offer = queue.pop_front()?;
+        let mut offer = queue.pop_front()?;
+        offer.has_digest = match offer.old_version.as_deref() {
+            Some(OldVersion::Unknown) => true,
+            // A digest costs both nodes a read. A file whose digest has not matched needs it no more.
+            Some(OldVersion::Unsigned) => !offer.has_digest && 4 * self.edited <= 3 * self.compared,
+            Some(OldVersion::Signature { .. }) | None => false,
+        };
         self.repeated_ahead += 1;
         Some(self.entry_of(offer, 0))
     }
@@ -292,7 +328,11 @@ impl OfferState {
 
 impl Offer {
     /// Whether a repeated offer of the file needs a digest, because the receiver may have its content.
-    pub(super) fn needs_digest(&self) -> bool {
-        matches!(self.old_version.as_deref(), Some(OldVersion::Unknown))
+    pub(super) const fn needs_digest(&self) -> bool {
+        self.has_digest
+    }
+
+    fn is_unsigned(&self) -> bool {
+        matches!(self.old_version.as_deref(), Some(OldVersion::Unsigned))
     }
 }

@@ -239,6 +239,7 @@ impl Scanner {
                 if let Some(visited) = self.offer_copy(item, file, pack) {
                     visited
                 } else if pack.append_shared(&file.encoded).is_ok() {
+                    file.is_edited.into_iter().for_each(|is_edited| self.offering.note_compared(is_edited));
                     Visited::Packed(file.length as u64)
                 } else if pack.entries() <= 1 {
                     // Every pack may start with the source directory's entry, so no pack has more space.

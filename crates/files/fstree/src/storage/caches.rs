@@ -13,8 +13,8 @@ use rustix::fs::{AtFlags as StatxAt, Statx, StatxFlags, statx};
 use super::file_system::FileSystem;
 
 /// The part of a file's status that is needed without a round trip.
-pub(super) struct CachedStatus {
-    pub(super) device: u64,
+pub(crate) struct CachedStatus {
+    pub(crate) device: u64,
     pub(super) inode: u64,
     pub(super) size: u64,
     pub(super) is_block_device: bool,
@@ -22,7 +22,7 @@ pub(super) struct CachedStatus {
 }
 
 /// Reads the attribute cache, even if it has expired.
-pub(super) fn cached_status(file: impl AsFd) -> Result<CachedStatus, Errno> {
+pub(crate) fn cached_status(file: impl AsFd) -> Result<CachedStatus, Errno> {
     let Some(found) = query(&file, b"", StatxAt::EMPTY_PATH | StatxAt::STATX_DONT_SYNC)? else {
         return fstat(file).map(|stat| CachedStatus {
             device: stat.st_dev,

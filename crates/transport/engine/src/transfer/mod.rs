@@ -142,7 +142,7 @@ impl Engine {
                 send.propose_original(cx, job, object, original)
             }
             Input::Compare { job, object, seed, baseline } => {
-                send.start_comparison(job, object, seed, baseline)
+                send.start_comparison(cx, job, object, seed, baseline)
             }
             Input::SegmentsHashed { job, range, result } => send.segments_hashed(cx, job, range, result),
             Input::SegmentsCompared { job, range, result } => {

@@ -10,7 +10,7 @@ use nix::errno::Errno;
 use nix::fcntl::readlinkat;
 use nix::sys::stat::FileStat;
 
-use super::quick_check::{Examined, Known, PATCHED_BYTES_MIN, SmallFile, has_content, status};
+use super::quick_check::{Examined, Known, PATCHED_BYTES_MIN, SmallFile, digest, has_content, status};
 use crate::destination::dir_cache::Directory;
 use crate::metadata::kind_of;
 use crate::metadata::xattr::Attributes;
@@ -34,6 +34,8 @@ pub(crate) struct Examiner<'a> {
     /// `None` if only the status is of use, because the entries are converted before they are compared.
     pub(crate) attributes: Option<&'a Attributes>,
     pub(crate) compares_content: bool,
+    /// A file with another mtime is compared with the digest of its offer, if that has one.
+    pub(crate) finds_touched: bool,
     /// If an existing name is taken for a missing one, its entry is only sent needlessly.
     pub(crate) trusts_listings: bool,
     /// The memory that is left for old versions.
@@ -46,11 +48,13 @@ impl Examiner<'_> {
         let mut findings: Vec<Option<Examined>> = (0..count).map(|_| None).collect();
         let mut slots = &mut findings[..];
         let mut chunks = Vec::new();
+        let reads_content = self.compares_content
+            || self.finds_touched && questions.last().is_some_and(|last| digest(last.entry).is_some());
         for siblings in questions.chunk_by(|one, next| std::ptr::eq(one.parent, next.parent)) {
             let is_large = |question: &Question<'_>| question.entry.header.kind == EntryKind::Object;
             let length = if self.compares_content && siblings.iter().any(is_large) {
                 1
-            } else if self.compares_content || siblings[0].parent.window.is_slow() {
+            } else if reads_content || siblings[0].parent.window.is_slow() {
                 SLOW_CHUNK_MAX
             } else {
                 CHUNK_MAX
@@ -64,7 +68,7 @@ impl Examiner<'_> {
         }
         // Some file systems look up one name at a time in each directory, so the directories take turns.
         chunks.sort_by_key(|(rank, ..)| *rank);
-        let operation = if self.compares_content { Operation::Read } else { Operation::Examine };
+        let operation = if reads_content { Operation::Read } else { Operation::Examine };
         Window::map_each(
             operation,
             chunks,
@@ -95,11 +99,14 @@ impl Examiner<'_> {
         match (entry.header.kind, kind_of(stat)) {
             (EntryKind::InlineFile | EntryKind::Offered | EntryKind::Object, Some(Type::File)) => {
                 let has_size = u64::try_from(stat.st_size) == Ok(entry.header.size);
-                let content = self.compares_content.then(|| has_size && has_content(parent, leaf, entry));
-                examined.known = Known { content, attributes: has_size && has_attributes() };
                 // A time that differs by less than FAT's granularity may still count as equal.
                 let differs = !has_size || stat.st_mtime.abs_diff(entry.header.mtime_s) > 2;
-                if entry.header.kind == EntryKind::Offered && content.map_or(differs, |is_equal| !is_equal) {
+                let is_offer = entry.header.kind == EntryKind::Offered;
+                let may_be_touched = self.finds_touched && is_offer && differs && digest(entry).is_some();
+                let content = (self.compares_content || may_be_touched)
+                    .then(|| has_size && has_content(parent, leaf, entry));
+                examined.known = Known { content, attributes: has_size && has_attributes() };
+                if is_offer && content.map_or(differs, |is_equal| !is_equal) {
                     examined.old_version = self.load(parent, leaf, stat);
                 }
             }

@@ -11,6 +11,7 @@ use dwcp_abi::wire::{
 use dwcp_compression::block_sums;
 use dwcp_engine::Files;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::mem::take;
 
 /// The reply to a pack that offers files.
 #[derive(Debug, Default)]
@@ -27,8 +28,29 @@ pub struct Offered {
     factor: u64,
     /// A signature did not fit, so no more are added.
     is_full: bool,
-    /// The files to be offered again: the index of the first, and a bitmap that starts at that index.
-    reoffered: Option<(usize, Vec<u8>)>,
+    /// The files that the receiver may have under other names.
+    moved: Bitmap,
+    /// The files whose signatures did not fit.
+    unsigned: Bitmap,
+}
+
+/// Files that are to be offered again.
+#[derive(Debug, Default)]
+struct Bitmap {
+    /// The index of the file that has the first bit.
+    first: usize,
+    bits: Vec<u8>,
+}
+
+impl Bitmap {
+    fn insert(&mut self, place: usize) {
+        if self.bits.is_empty() {
+            self.first = place;
+        }
+        let Some(place) = place.checked_sub(self.first) else { return };
+        self.bits.resize(self.bits.len().max(place / 8 + 1), 0);
+        self.bits[place / 8] |= 1 << (place % 8);
+    }
 }
 
 impl Offered {
@@ -45,7 +67,8 @@ impl Offered {
         self.missing.resize(self.missing.len().max(place / 8 + 1), 0);
         self.missing[place / 8] |= u8::from(is_wanted) << (place % 8);
         if let Some(EntryOutcome::NeedsDigest) = done {
-            self.request_reoffer(place);
+            self.begin();
+            self.moved.insert(place);
         }
         let Some(EntryOutcome::Wanted(Some(old))) = done else { return None };
         self.add_signature(place, old)
@@ -63,23 +86,19 @@ impl Offered {
             }
             self.is_full = true;
         }
-        self.request_reoffer(place);
+        self.unsigned.insert(place);
         None
-    }
-
-    /// Requests that a file be offered again with its digest, because the receiver may have the same content.
-    fn request_reoffer(&mut self, place: usize) {
-        self.begin();
-        let (first, bits) = self.reoffered.get_or_insert((place, Vec::new()));
-        let Some(place) = place.checked_sub(*first) else { return };
-        bits.resize(bits.len().max(place / 8 + 1), 0);
-        bits[place / 8] |= 1 << (place % 8);
     }
 
     /// Appends the signatures to the bitmap.
     pub(crate) fn close(&mut self) {
-        if let Some((first, bits)) = self.reoffered.take() {
-            self.push_file(first, 0, &bits);
+        let (moved, unsigned) = (take(&mut self.moved), take(&mut self.unsigned));
+        // The sender tells the two apart by their order, so the first may be empty.
+        if !moved.bits.is_empty() || !unsigned.bits.is_empty() {
+            self.push_file(moved.first, 0, &moved.bits);
+        }
+        if !unsigned.bits.is_empty() {
+            self.push_file(unsigned.first, 0, &unsigned.bits);
         }
         self.missing.append(&mut self.signatures);
     }

@@ -118,6 +118,25 @@ pub(crate) fn find_examined(
     is_equal.then_some(Same { stat, known, is_by_time: false })
 }
 
+/// Whether a file that has an entry's content but another mtime stays, and only gets the entry's metadata. That must have
+/// the same result as replacing it, so the job needs no backup and no particular order, and sets the mtime.
+pub(crate) fn keeps_touched(plan: &Policies) -> bool {
+    plan.quick_check.uses_status()
+        && plan.reuse.patches
+        && plan.naming.is_plain()
+        && !plan.naming.in_order
+        && !plan.update.is_only_copy
+        && !plan.is_dry_run()
+        && !plan.metadata.rules.omits_times
+}
+
+/// Finds a file for which [`keeps_touched`] holds. Other names of a file may be in a snapshot, so it must have none.
+pub(crate) fn find_touched(plan: &Policies, examined: &Examined) -> Option<Same> {
+    let Examined { status: Ok(stat), known, .. } = *examined else { return None };
+    let is_touched = is_regular(&stat) && stat.st_nlink == 1 && known.content == Some(true);
+    (is_touched && keeps_touched(plan)).then_some(Same { stat, known, is_by_time: false })
+}
+
 /// The entry's header, with the mtime of an existing file of its size if the two times count as equal.
 /// [`find_examined`] then accepts that file, and the file keeps its time.
 pub(crate) fn with_equal_time(plan: &Policies, existing: &Existing, entry: &Entry<'_>) -> EntryHeader {

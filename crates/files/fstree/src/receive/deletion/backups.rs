@@ -416,24 +416,39 @@ impl BackupTree {
         let to = self.directory(old, b"", split(old.path).0)?;
         let suffix = self.free_suffix(&to, old)?;
         self.protect_earlier(&to, old, &suffix, stat)?;
-        let temporary = &self.temporary[..];
-        remove(&to, temporary);
-        // A link fails across mounts, on FAT and SMB, and for another user's file (fs.protected_hardlinks).
-        let is_linked = how == Duplicate::Link
-            && linkat(old.directory, old.leaf, &*to, temporary, AtFlags::empty()).is_ok();
-        let made = if is_linked { Ok(()) } else { copy::copy(old, stat, &to, temporary) };
         let leaf = &[old.leaf, &suffix].concat()[..];
-        let rename = || renameat(&*to, temporary, &*to, leaf);
-        let named = made.and_then(|()| match rename() {
-            Err(Errno::EISDIR) => give_way(&to, leaf).and_then(|()| rename()),
-            renamed => renamed,
-        });
-        // rename(2) leaves both names if they are links to one file.
-        remove(&to, temporary);
-        named.map_err(|errno| old.not_backed_up(errno))?;
+        // A link is atomic, so a name without an older backup needs no temporary one.
+        if how == Duplicate::Copy || linkat(old.directory, old.leaf, &*to, leaf, AtFlags::empty()).is_err() {
+            self.replace_older(old, stat, how, &to, leaf).map_err(|errno| old.not_backed_up(errno))?;
+        }
         self.note_backup(&to, old.path, &suffix);
         self.note_version(old.path, stat);
         Ok(())
+    }
+
+    /// Makes the backup under a temporary name, and renames it to `leaf` in `to`.
+    fn replace_older(
+        &self,
+        old: Existing<'_>,
+        stat: &FileStat,
+        how: Duplicate,
+        to: &Directory,
+        leaf: &[u8],
+    ) -> Result<(), Errno> {
+        let temporary = &self.temporary[..];
+        remove(to, temporary);
+        // A link fails across mounts, on FAT and SMB, and for another user's file (fs.protected_hardlinks).
+        let is_linked = how == Duplicate::Link
+            && linkat(old.directory, old.leaf, to, temporary, AtFlags::empty()).is_ok();
+        let made = if is_linked { Ok(()) } else { copy::copy(old, stat, to, temporary) };
+        let rename = || renameat(to, temporary, to, leaf);
+        let named = made.and_then(|()| match rename() {
+            Err(Errno::EISDIR) => give_way(to, leaf).and_then(|()| rename()),
+            renamed => renamed,
+        });
+        // rename(2) leaves both names if they are links to one file.
+        remove(to, temporary);
+        named
     }
 
     /// Opens the directory of the backup tree that corresponds to the destination's directory `path`. `relative` is the

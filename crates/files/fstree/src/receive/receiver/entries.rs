@@ -114,6 +114,9 @@ impl Receiver {
                 unpacked.failures.push(entry_error.of(entry.name, object));
             }
         }
+        if self.writer.unflushed_in_place.is_full() {
+            self.writer.flush_in_place(&mut self.cx, unpacked);
+        }
         if self.writer.staged.is_full() {
             self.publish_now(unpacked)?;
         }

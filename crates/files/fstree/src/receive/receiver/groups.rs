@@ -22,7 +22,7 @@ use crate::paths::temp_name::split;
 use crate::policies::Run;
 use crate::receive::admission::Admission;
 use crate::receive::compare::examine::{Examiner, Question};
-use crate::receive::compare::quick_check::Examined;
+use crate::receive::compare::quick_check::{Examined, keeps_touched};
 use crate::receive::write::partial_file;
 use crate::receive::write::partial_file::Request;
 
@@ -242,6 +242,7 @@ impl Receiver {
             compares_content: self.cx.plan.quick_check.reads_content()
                 && !self.cx.plan.update.keeps_existing()
                 && (is_destination || std::ptr::eq(tree, &raw const self.cx.bases.trees[0].directories)),
+            finds_touched: is_destination && keeps_touched(&self.cx.plan),
             trusts_listings: !self.cx.plan.update.may_decline() && !depends_on_old_file,
             loadable_bytes: if loads { LOADED_BYTES_MAX } else { 0 }.into(),
         };

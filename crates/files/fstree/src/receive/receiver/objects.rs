@@ -43,6 +43,12 @@ impl Receiver {
         self.writer.incoming_file(&self.cx, object)
     }
 
+    /// The extension records of an open object's entry, if the job uses baselines.
+    pub fn records(&self, object: u64) -> Option<&[u8]> {
+        let in_place = self.writer.in_place.0.get(&object).map(|open| &open.extra[..]);
+        in_place.or_else(|| Some(self.incoming_file(object)?.extra))
+    }
+
     /// Removes the partial file of an object that has failed, and returns its path if it had one. The job then deletes
     /// nothing, even if the object was never opened.
     pub fn discard(&mut self, object: u64) -> Option<Vec<u8>> {
@@ -174,7 +180,8 @@ impl Receiver {
     }
 
     /// Whether an object is compared with its old content only at equal offsets. Data does not move in a volume, in a
-    /// sparse image, or between two reads of a file, and a search for it is not worthwhile on a fast path.
+    /// sparse image, in a file that is appended to, or between two reads of a file, and a search for it is not worthwhile
+    /// on a fast path.
     #[must_use]
     pub fn compares_only_in_place(&self, object: u64) -> bool {
         self.writer.compares_only_in_place(&self.cx, object)
@@ -186,7 +193,7 @@ impl Receiver {
         self.writer.appender(object)
     }
 
-    /// Writes what the appender of an object has held back. Call this when all chunks have arrived.
+    /// Writes what the appender of an object has held back. Call this before a complete object is read back.
     ///
     /// # Errors
     /// [`TreeError::Entry`] if the write fails.

@@ -195,7 +195,7 @@ fn open_to_write(cx: &Context, entry: &Entry<'_>, path: &[u8]) -> Result<InPlace
         let text = format!("its {} bytes do not fit the device, which has {size}", entry.header.size);
         return Err(EntryError::new(ErrorCode::Io, entry.name, &text));
     }
-    Ok(InPlaceFile::new(device, entry, None))
+    Ok(InPlaceFile::new(cx, device, entry, None))
 }
 
 fn open_volume(

@@ -28,6 +28,7 @@ impl Writer {
     }
 
     pub(crate) fn flush_objects(&mut self, cx: &Context, objects: &[u64]) {
+        self.flush_objects_in_place(cx, objects);
         self.objects.flush(objects, cx.policy, &cx.attributes, &cx.names, &cx.tree.directories.volumes);
     }
 

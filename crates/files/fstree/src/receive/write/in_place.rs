@@ -12,7 +12,7 @@ use std::fmt::Debug;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY};
 use dwcp_outcome::{Cause, CauseKind};
 use dwcp_sys::fs::write_full;
 use nix::errno::Errno;
@@ -28,7 +28,8 @@ use super::write_entry::{EntryOutcome, patched_content};
 use super::writer::Writer;
 use crate::destination::unnamed::scratch_file;
 use crate::error::{EntryError, TreeError};
-use crate::metadata::{atime, change_mode};
+use crate::metadata::change_mode;
+use crate::metadata::refused::UnappliedMetadata;
 use crate::paths::regular::{is_regular, is_same, is_unchanged, open_leaf};
 use crate::receive::compare::quick_check::{SmallFile, find_unchanged};
 use crate::receive::context::Context;
@@ -41,8 +42,6 @@ use crate::storage::appender::Appender;
 use crate::storage::caches::{drop_aliased_pages, is_on_smb};
 use crate::storage::changed_pages::changed_pages;
 use crate::storage::consistency::starts_with;
-use crate::storage::copy::punch_zero_pages;
-use crate::storage::durable::sync_shared;
 use crate::storage::extents::{Zeros, sparse_record};
 use crate::storage::stamp::stat_file;
 
@@ -52,9 +51,9 @@ pub(crate) struct InPlaceFiles(pub(crate) HashMap<u64, InPlaceFile>);
 
 #[derive(Debug)]
 pub(crate) struct InPlaceFile {
-    file: Arc<OwnedFd>,
+    pub(super) file: Arc<OwnedFd>,
     /// A device keeps its size and its metadata.
-    is_device: bool,
+    pub(super) is_device: bool,
     /// The length of the old content that is compared with the new one.
     compared_bytes: u64,
     /// The file has the data of an earlier read of its source.
@@ -63,9 +62,11 @@ pub(crate) struct InPlaceFile {
     pub(crate) is_sparse: bool,
     pub(crate) header: EntryHeader,
     pub(crate) path: Vec<u8>,
-    extra: Vec<u8>,
+    pub(crate) extra: Vec<u8>,
     /// Set for a large file with `--append`.
     pub(crate) appender: Option<Arc<Appender>>,
+    /// The result of a flush ahead of the commit.
+    pub(super) flushed: Option<Result<UnappliedMetadata, Errno>>,
 }
 
 impl Drop for InPlaceFile {
@@ -78,17 +79,19 @@ impl Drop for InPlaceFile {
 
 impl InPlaceFile {
     /// `stat` is the status of a regular file, and `None` for a device.
-    pub(crate) fn new(file: OwnedFd, entry: &Entry<'_>, stat: Option<&FileStat>) -> Self {
+    pub(crate) fn new(cx: &Context, file: OwnedFd, entry: &Entry<'_>, stat: Option<&FileStat>) -> Self {
+        let old_size = stat.map_or(entry.header.size, |stat| stat.st_size.unsigned_abs());
         Self {
             file: Arc::new(file),
             is_device: stat.is_none(),
-            compared_bytes: stat.map_or(entry.header.size, |stat| stat.st_size.unsigned_abs()),
+            compared_bytes: if cx.plan.update.rewrites_equal_pages { 0 } else { old_size },
             is_reread: false,
             is_sparse: false,
             header: entry.header,
             path: entry.name.to_vec(),
             extra: entry.extra.to_vec(),
             appender: None,
+            flushed: None,
         }
     }
 
@@ -107,6 +110,7 @@ impl InPlaceFile {
         } else {
             stat_file(&self.file)
                 .and_then(|now| mark_incomplete(&self.file, &now, || true, header))
+                .and_then(|()| fdatasync(&self.file))
                 .map_err(|errno| EntryError::system(errno, WRITE, &self.path))?;
         }
         if self.appender.is_none() {
@@ -196,6 +200,16 @@ impl Writer {
         if order.is_some_and(|order| self.held_writes.hold(order, entry)) {
             return Some(Ok(EntryOutcome::Stored(header.size)));
         }
+        // The receipt of a move, and the end of a job with one entry, need the file's result at once.
+        let needs_result =
+            cx.plan.naming.in_order || cx.plan.update.is_only_copy || header.flags & FLAG_ONLY_ENTRY != 0;
+        if may_wait && !needs_result {
+            let open = self.open_to_overwrite(cx, entry, existing);
+            return Some(open.and_then(|open| write_small(open, entry)).map(|open| {
+                self.unflushed_in_place.written.push(open);
+                EntryOutcome::Stored(header.size)
+            }));
+        }
         Some(self.overwrite_file(cx, entry, existing))
     }
 
@@ -205,6 +219,19 @@ impl Writer {
         entry: &Entry<'_>,
         existing: &Existing,
     ) -> Result<EntryOutcome, EntryError> {
+        let open = self.open_to_overwrite(cx, entry, existing)?;
+        if entry.header.kind == EntryKind::Object && open.appender.is_none() {
+            self.unflushed_in_place.marked.push(entry.header.object);
+        }
+        self.overwrite(cx, entry, open)
+    }
+
+    fn open_to_overwrite(
+        &mut self,
+        cx: &mut Context,
+        entry: &Entry<'_>,
+        existing: &Existing,
+    ) -> Result<InPlaceFile, EntryError> {
         self.check_open_files(entry)?;
         // The appender of a large file makes this check as the chunks arrive.
         if cx.plan.update.keeps_prefix && entry.header.kind == EntryKind::InlineFile {
@@ -213,8 +240,7 @@ impl Writer {
         let old =
             backups::Existing { directory: existing.parent.as_fd(), leaf: existing.leaf(), path: entry.name };
         self.placer.backups.before_overwrite(old, &existing.stat)?;
-        let open = open_existing_file(cx, existing, entry);
-        self.overwrite(cx, entry, open.map_err(|errno| EntryError::system(errno, WRITE, entry.name))?)
+        open_existing_file(cx, existing, entry).map_err(|errno| EntryError::system(errno, WRITE, entry.name))
     }
 
     /// Fails if no further file may be opened for writing in place.
@@ -230,21 +256,16 @@ impl Writer {
         &mut self,
         cx: &mut Context,
         entry: &Entry<'_>,
-        mut open: InPlaceFile,
+        open: InPlaceFile,
     ) -> Result<EntryOutcome, EntryError> {
-        if cx.plan.update.rewrites_equal_pages {
-            open.compared_bytes = 0;
-        }
         if entry.header.kind == EntryKind::Object {
             return Ok(EntryOutcome::Opened(
                 self.in_place.0.entry(entry.header.object).or_insert(open).opened(),
             ));
         }
-        changed_pages(&open.file, open.compared_bytes, entry.content, 0)
-            .try_for_each(|range| write_full(&*open.file, &entry.content[range.clone()], range.start as u64))
-            .and_then(|()| complete(cx, &open))
-            .map(|()| EntryOutcome::Stored(entry.header.size))
-            .map_err(|errno| EntryError::system(errno, WRITE, entry.name))
+        let completed = write_small(open, entry)?.complete(cx);
+        completed.map_err(|errno| EntryError::system(errno, WRITE, entry.name))?;
+        Ok(EntryOutcome::Stored(entry.header.size))
     }
 
     pub(crate) fn overwritten_bytes(&self, object: u64) -> u64 {
@@ -254,11 +275,9 @@ impl Writer {
 
     pub(crate) fn compares_only_in_place(&self, cx: &Context, object: u64) -> bool {
         self.is_reread(object)
-            || self
-                .in_place
-                .0
-                .get(&object)
-                .is_some_and(|open| open.is_device || open.is_sparse || !cx.plan.reuse.baselines)
+            || self.in_place.0.get(&object).is_some_and(|open| {
+                open.is_device || open.is_sparse || open.appender.is_some() || !cx.plan.reuse.baselines
+            })
     }
 
     pub(crate) fn is_reread(&self, object: u64) -> bool {
@@ -285,7 +304,7 @@ impl Writer {
     /// Completes an object. Returns `None` if it is not written in place.
     pub(crate) fn commit_in_place(&mut self, cx: &mut Context, object: u64) -> Option<Result<(), TreeError>> {
         let open = self.in_place.0.remove(&object)?;
-        if let Err(errno) = complete(cx, &open) {
+        if let Err(errno) = open.complete(cx) {
             cx.ledger.totals.failed += 1;
             cx.ledger.errors += 1;
             return Some(Err(error(EntryError::system(errno, WRITE, &open.path), &open.path, Some(object))));
@@ -336,7 +355,7 @@ fn open_existing_file(
     entry: &Entry<'_>,
 ) -> Result<InPlaceFile, Errno> {
     let (file, stat) = open_file(existing)?;
-    let mut open = InPlaceFile::new(file, entry, Some(&stat));
+    let mut open = InPlaceFile::new(cx, file, entry, Some(&stat));
     let update = &cx.plan.update;
     open.is_sparse = update.punches_holes && !update.appends && sparse_record(entry.extra).is_some();
     // A file that an interrupted `--inplace` has marked is no prefix, so it stays marked until it is complete.
@@ -358,37 +377,12 @@ fn open_existing_file(
     Ok(open)
 }
 
-/// Sets the metadata of a file whose content is complete, and makes it durable.
-fn complete(cx: &mut Context, open: &InPlaceFile) -> Result<(), Errno> {
-    if !open.is_device {
-        if open.header.kind == EntryKind::Object {
-            // A large file is written in any order, so its mark must outlast all writes on the disk.
-            sync_shared(&open.file, None)?;
-        }
-        if cx.plan.update.punches_holes {
-            match punch_zero_pages(&open.file, open.header.size) {
-                // The file system has no holes.
-                Ok(()) | Err(Errno::EOPNOTSUPP) => {}
-                Err(errno) => return Err(errno),
-            }
-        }
-        ftruncate(&open.file, open.header.size as i64)?;
-    }
-    // The new time must not reach the disk before the content, or a crash would leave a file that looks unchanged.
-    sync_shared(&open.file, None)?;
-    if !open.is_device {
-        cx.attributes.apply(&*open.file, &open.extra, &open.path);
-        let unset = cx.policy.finish_private(&open.file, &open.header)?;
-        cx.attributes.restore_capability(&*open.file, &open.extra);
-        atime::set(&*open.file, &open.extra);
-        cx.tree.directories.volumes.refused.add(unset, &open.path);
-        if cx.plan.update.is_only_copy {
-            // The metadata is about to be the only copy too.
-            sync_shared(&open.file, None)?;
-        }
-    }
-    cx.ledger.receipts.note_placed(&open.path);
-    Ok(())
+/// Writes the changed pages of a small entry.
+fn write_small(open: InPlaceFile, entry: &Entry<'_>) -> Result<InPlaceFile, EntryError> {
+    changed_pages(&open.file, open.compared_bytes, entry.content, 0)
+        .try_for_each(|range| write_full(&*open.file, &entry.content[range.clone()], range.start as u64))
+        .map_err(|errno| EntryError::system(errno, WRITE, entry.name))?;
+    Ok(open)
 }
 
 /// Whether an interrupted job has left a regular file partly overwritten.
@@ -422,7 +416,7 @@ fn open_file(existing: &Existing) -> Result<(OwnedFd, FileStat), Errno> {
     Ok((file, now))
 }
 
-/// Ends a file with the marker, at the size of its new content.
+/// Ends a file with the marker, at the size of its new content. A large file must then be flushed before its first write.
 fn mark_incomplete(
     file: &OwnedFd,
     now: &FileStat,
@@ -439,9 +433,6 @@ fn mark_incomplete(
         // The file shrinks. Its last marker stays until there is one after the new content.
         write_marker(file, size)?;
         ftruncate(file, marked_size)?;
-    }
-    if header.kind == EntryKind::Object {
-        fdatasync(file)?;
     }
     Ok(())
 }
@@ -469,4 +460,4 @@ const INCOMPLETE: &[u8; 32] = b"\nDWCP: this file is incomplete.\n";
 const FLAGS: OFlag = OFlag::O_RDWR.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
 pub(crate) const OTHER_PREFIX: &str = "not appended, because the source does not start with the content of its copy; rename the \
     copy, or overwrite it with --append-verify";
-const WRITE: &str = "write it in place";
+pub(super) const WRITE: &str = "write it in place";

@@ -7,6 +7,7 @@ pub(crate) mod entry_bytes;
 pub(crate) mod hard_links;
 mod held_writes;
 pub(super) mod in_place;
+mod in_place_flush;
 mod kept_version;
 pub(crate) mod large_files;
 mod link_batch;

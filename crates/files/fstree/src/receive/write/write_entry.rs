@@ -22,7 +22,7 @@ use crate::paths::regular::open_leaf;
 use crate::paths::temp_name::TemporaryNames;
 use crate::policies::Policies;
 use crate::receive::compare::quick_check::{
-    Examined, Known, PATCHED_BYTES_MIN, SmallFile, find_examined, is_recent,
+    Examined, Known, PATCHED_BYTES_MIN, Same, SmallFile, find_examined, find_touched, is_recent,
 };
 use crate::receive::compare::shared_inodes::SharedInodes;
 use crate::receive::deletion::seen_names::SeenNames;
@@ -36,7 +36,7 @@ pub(crate) enum EntryOutcome {
     Stored(u64),
     /// The existing file was kept.
     Skipped,
-    /// The file was copied or linked from another name at the destination, so its content was not sent.
+    /// The destination had the file's content, under another name or with another mtime, so it was not sent.
     Copied,
     Opened(OpenedObject),
     /// The offered file is missing or differs. Holds its old version if the sender should get a signature.
@@ -104,6 +104,7 @@ impl Store<'_> {
             EntryKind::InlineFile => self.inline(parent, leaf, entry),
             EntryKind::Patched => self.patched(parent, leaf, entry),
             EntryKind::Offered if self.keep_existing(&parent, leaf, entry) => Ok(EntryOutcome::Skipped),
+            EntryKind::Offered if self.keep_touched(&parent, leaf, entry) => Ok(EntryOutcome::Copied),
             EntryKind::Offered => self.offered(parent, leaf, entry),
             EntryKind::Symlink => {
                 self.node(NewEntry { directory: parent, leaf, entry, kind: NewKind::Symlink })
@@ -310,9 +311,21 @@ impl Store<'_> {
 
     /// Keeps the existing file if it matches the entry, and updates its metadata. Returns whether it was kept.
     fn keep_existing(&mut self, parent: &Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> bool {
-        let Some(same) = find_examined(self.plan, self.examined, parent, leaf, entry) else {
-            return false;
-        };
+        find_examined(self.plan, self.examined, parent, leaf, entry)
+            .is_some_and(|same| self.keep(same, parent, leaf, entry))
+    }
+
+    /// As [`Store::keep_existing`], for a file that differs from an offer with a digest only in its metadata.
+    fn keep_touched(&mut self, parent: &Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> bool {
+        let touched = self.examined.and_then(|examined| find_touched(self.plan, examined));
+        let is_kept = touched.is_some_and(|same| self.keep(same, parent, leaf, entry));
+        if is_kept {
+            self.savings.matched += entry.header.size;
+        }
+        is_kept
+    }
+
+    fn keep(&mut self, same: Same, parent: &Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> bool {
         if !self.shared_inodes.claim(&same.stat, entry, self.policy, self.attributes) {
             return false;
         }

@@ -9,6 +9,7 @@ use dwcp_outcome::CauseKind;
 use super::hard_links::Links;
 use super::held_writes::HeldWrites;
 use super::in_place::InPlaceFiles;
+use super::in_place_flush::UnflushedInPlace;
 use super::large_files::{Objects, OpenedObject, Opening};
 use super::linked_updates::LinkedUpdates;
 use super::name_order::Progress;
@@ -39,6 +40,7 @@ pub(crate) struct Writer {
     pub(in crate::receive) staged: Staged,
     pub(in crate::receive) objects: Objects,
     pub(in crate::receive) in_place: InPlaceFiles,
+    pub(in crate::receive) unflushed_in_place: UnflushedInPlace,
     /// The open objects that wait for their successors, by path.
     pub(super) superseded: HashMap<Vec<u8>, u64>,
     pub(super) held_writes: HeldWrites,
@@ -63,6 +65,7 @@ impl Writer {
             staged: Staged::default(),
             objects: Objects::new(&cx.plan, resources.limits, resources.abandoned_before),
             in_place: InPlaceFiles::default(),
+            unflushed_in_place: UnflushedInPlace::default(),
             superseded: HashMap::new(),
             held_writes: HeldWrites::default(),
             postponed: Postponed::default(),

@@ -78,7 +78,9 @@ impl Draft<'_> {
     fn finish(mut self, stat: &FileStat, length: usize, flags: u8) -> Result<Inline, EntryError> {
         let Examination { examiner, name, path, .. } = *self.examination;
         let content = &*self.content(length);
-        let patch = name.offer().and_then(|offer| offer.old_version.as_ref()?.patch(content));
+        let old_version = name.offer().and_then(|offer| offer.old_version.as_deref());
+        let patch = old_version.and_then(|old| old.patch(content));
+        let is_edited = old_version.and_then(|old| old.is_edited(length, patch.as_deref()));
         let is_plain = patch.is_none() && flags == 0;
         // The content is in this core's cache now.
         let key = if is_plain && examiner.finds_duplicates { content_key(content) } else { None };
@@ -92,6 +94,6 @@ impl Draft<'_> {
         let entry_bytes = self.content_offset() + patch.map_or(length, |patch| patch.len());
         PackWriter::encode_in_place(header, path, self.list.as_bytes(), self.arena.spare(entry_bytes))
             .map_err(|error| EntryError::new(ErrorCode::Io, path, &format!("cannot be sent: {error}")))?;
-        Ok(Inline { encoded: self.arena.freeze(entry_bytes), length, is_plain, key })
+        Ok(Inline { encoded: self.arena.freeze(entry_bytes), length, is_plain, is_edited, key })
     }
 }

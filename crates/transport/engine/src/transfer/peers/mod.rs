@@ -88,6 +88,16 @@ impl PeerTable {
         self.peers.get(&peer).is_some_and(|peer| peer.deltas)
     }
 
+    /// Whether a file's changed pages arrive sooner than both nodes could compute its signature. Rate control does not
+    /// measure a path that keeps up with the sender, so an unmeasured one counts as fast if it is a local network.
+    pub(super) fn is_faster_than_signing(&self, peer: PeerId) -> bool {
+        let is_fast = |path: &Path| match path.facts.bytes_per_s {
+            Some(rate) => rate >= FAST_BYTES_PER_S,
+            None => (1..LOCAL_RTT_NS).contains(&path.facts.rtt_ns),
+        };
+        self.get(peer).is_some_and(|peer| peer.current_paths().any(is_fast))
+    }
+
     /// The error message for a peer without lanes.
     fn unreachable_reason(&self, peer: PeerId) -> String {
         match self.peers.get(&peer).map(|peer| peer.dial_error.as_str()) {
@@ -209,5 +219,7 @@ impl Peer {
     }
 }
 
+const FAST_BYTES_PER_S: u64 = 100_000_000;
+const LOCAL_RTT_NS: Time = 2_000_000;
 /// Maximum bytes of a job's objects that are sent speculatively in full.
 pub(super) const SPECULATIVE_BYTES_MAX: u64 = 16 << 20;

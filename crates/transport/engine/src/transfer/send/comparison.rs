@@ -1,5 +1,5 @@
-//! Compares a large object with the receiver's baseline at equal offsets. Disk images and databases change in place, so
-//! this finds their changed pages with one read of each file.
+//! Compares an object with the receiver's baseline at equal offsets. Disk images and databases change in place, and logs
+//! only grow, so this finds their changed pages with one read of each file.
 //!
 //! The driver hashes a batch of segments, and the sender sends a short tag for each. The receiver copies the segments
 //! that have the same tag into its target, and replies with the page sums of the others. Those are then sent as deltas
@@ -7,13 +7,14 @@
 //! read again. Batches form a sliding window, which overlaps the work of both nodes and bounds their memory.
 //!
 //! A segment that has almost no unchanged page may hold moved data. Such *unmatched* ranges wait until the comparison
-//! ends, and are then looked up in the baseline's signature (`signatures`) if they are large enough.
+//! ends, and are then looked up in the baseline's signature (`signatures`) if they are large enough. On a slow path, the
+//! changed pages of a smaller object wait too, because its signature finds edits that are shorter than a page.
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::{
     BaselineHint, BaselineRef, COMPARED_SEGMENTS_MAX, CompareReply, CompareRequest, ErrorCode,
-    FRAME_HEADER_BYTES, FrameKind, SEGMENT_BYTES, SEGMENT_ENTRY_BYTES, SEGMENT_SUMS_BYTES,
+    FRAME_HEADER_BYTES, FrameKind, PAGE_BYTES, SEGMENT_BYTES, SEGMENT_ENTRY_BYTES, SEGMENT_SUMS_BYTES,
 };
 
 use super::SendSide;
@@ -37,6 +38,10 @@ pub(super) struct Comparison {
     /// Unanswered batches by offset.
     batches: BTreeMap<u64, Batch>,
     unmatched: Vec<Extent>,
+    /// The segments with changed pages, if they wait for the end of the comparison.
+    edited: Option<Vec<Extent>>,
+    /// The size of the changed pages in `edited`.
+    edited_bytes: u64,
     /// The number of consecutive batches in which no data matched.
     misses: u32,
 }
@@ -65,11 +70,22 @@ enum Match {
 
 impl SendSide {
     /// Starts comparing the parts of an object that wait for its baseline.
-    pub(crate) fn start_comparison(&mut self, job: JobKey, object: u64, seed: u64, baseline: BaselineRef) {
+    pub(crate) fn start_comparison(
+        &mut self,
+        cx: &Context,
+        job: JobKey,
+        object: u64,
+        seed: u64,
+        baseline: BaselineRef,
+    ) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
-        if send.objects.get(&object).is_some_and(|state| !matches!(state.end, Some(End::Abandoned(_)))) {
-            send.comparisons.entry(object).or_insert_with(|| Comparison::new(seed, baseline));
+        if send.objects.get(&object).is_none_or(|state| matches!(state.end, Some(End::Abandoned(_)))) {
+            return;
         }
+        let may_refine = baseline.length < REFINED_BYTES_MAX
+            && baseline.hint() != Some(BaselineHint::InPlace)
+            && !cx.peers.is_faster_than_signing(job.peer);
+        send.comparisons.entry(object).or_insert_with(|| Comparison::new(seed, baseline, may_refine));
     }
 
     /// Fills the windows of all jobs, repeats requests that may be lost, and ends complete comparisons.
@@ -126,7 +142,7 @@ impl SendSide {
             return;
         }
         let Some(batch) = comparison.batches.remove(&reply.offset).asserted() else { return };
-        let matches = matches_of(&reply, &batch.hashes);
+        let matches = batch.matches(&reply, comparison.baseline.length);
         let pages = comparison.apply(&batch, &matches, &mut send.work.extents);
         if !pages.is_empty() {
             cx.outputs.push(Output::CopyPages { file: batch.extent.file, pages });
@@ -152,8 +168,9 @@ impl SendSide {
         else {
             return;
         };
-        let Comparison { baseline, mut unmatched, .. } = comparison;
-        let bytes: u64 = unmatched.iter().map(|extent| extent.end - extent.start).sum();
+        let is_worthwhile = comparison.is_worth_a_signature(state.size, state.sparse);
+        let Comparison { baseline, mut unmatched, edited, .. } = comparison;
+        unmatched.extend(edited.into_iter().flatten());
         unmatched.sort_unstable_by_key(|extent| extent.start);
         for extent in unmatched {
             // A returned part may have merged with its neighbours. Its hash is already in the digest, so no slice may
@@ -161,10 +178,7 @@ impl SendSide {
             let parts = cut(extent.start, extent.end, &state.read).into_iter();
             state.waiting.extend(parts.map(|(start, end, _)| Extent { start, end, ..extent }));
         }
-        let divisor = if state.sparse { SPARSE_SEARCH_DIVISOR } else { SEARCH_DIVISOR };
-        let cost = SEARCHED_BYTES_MIN.min(baseline.length / SIGNATURE_DIVISOR);
-        let is_worthwhile = bytes > 0 && bytes >= cost.max(state.size.max(baseline.length) / divisor);
-        if is_worthwhile && baseline.hint() != Some(BaselineHint::InPlace) {
+        if is_worthwhile {
             return cx.outputs.push(Output::Prepare { job, object, file: state.file, baseline });
         }
         self.object_prepared(cx, job, object, false);
@@ -174,8 +188,9 @@ impl SendSide {
 /// Starts batches, lowest object first, until the job's window is full or its lanes have a backlog.
 fn fill_window(cx: &mut Context, job: JobKey, send: &mut SendJob) {
     let batches = send.comparisons.values().flat_map(|comparison| comparison.batches.values());
-    let mut hashing = batches.clone().filter(|batch| batch.hashes.is_empty()).count();
-    let mut window: u64 = batches.map(|batch| window_share(batch.extent.end - batch.extent.start)).sum();
+    let share = |batch: &Batch| window_share(batch.extent.end - batch.extent.start);
+    let mut hashing: u64 = batches.clone().filter(|batch| batch.hashes.is_empty()).map(share).sum();
+    let mut window: u64 = batches.map(share).sum();
     // The tasks may belong to other jobs, so they must not stop a job that has nothing in progress.
     let is_idle = window == 0 && send.work.is_empty();
     let tasks = if is_idle { 0 } else { cx.tasks.len() * usize::from(cx.config.workers) };
@@ -185,14 +200,15 @@ fn fill_window(cx: &mut Context, job: JobKey, send: &mut SendJob) {
         comparison
             .remaining
             .extend(state.waiting.drain(..).map(|extent| Extent { speculative: false, ..extent }));
-        while hashing < HASHING_MAX
+        while hashing < HASHING_SEGMENTS_MAX
             && window < COMPARE_WINDOW_SEGMENTS
             && queue.len() < QUEUED_EXTENTS_MAX
             && tasks < TASKS_MAX
             && let Some(extent) = comparison.remaining.pop_front()
         {
             if let Some(range) = comparison.start_batch(extent, queue) {
-                (hashing, window) = (hashing + 1, window + window_share(range.end - range.start));
+                hashing += window_share(range.end - range.start);
+                window += window_share(range.end - range.start);
                 cx.outputs.push(Output::HashSegments { job, range });
             }
         }
@@ -210,13 +226,15 @@ fn repeat_requests(cx: &mut Context, id: AttemptId, send: &mut SendJob) {
 }
 
 impl Comparison {
-    const fn new(seed: u64, baseline: BaselineRef) -> Self {
+    fn new(seed: u64, baseline: BaselineRef, may_refine: bool) -> Self {
         Self {
             seed,
             baseline,
             remaining: VecDeque::new(),
             batches: BTreeMap::new(),
             unmatched: Vec::new(),
+            edited: may_refine.then(Vec::new),
+            edited_bytes: 0,
             misses: 0,
         }
     }
@@ -230,6 +248,24 @@ impl Comparison {
         self.remaining.is_empty() && self.batches.is_empty()
     }
 
+    /// Whether the baseline's signature is likely to save more than it costs, for an object of `size` bytes.
+    fn is_worth_a_signature(&self, size: u64, is_sparse: bool) -> bool {
+        let length = self.baseline.length;
+        let unmatched_below = |end: u64| -> u64 {
+            self.unmatched.iter().map(|extent| extent.end.min(end).saturating_sub(extent.start)).sum()
+        };
+        let mut bytes = unmatched_below(size);
+        // If the old content has stayed in place, the rest was appended, and seldom repeats it.
+        let is_in_place = unmatched_below(length / PAGE * PAGE) == 0;
+        if is_in_place && bytes < length / APPENDED_DIVISOR {
+            bytes = 0;
+        }
+        bytes += self.edited_bytes;
+        let divisor = if is_sparse { SPARSE_SEARCH_DIVISOR } else { SEARCH_DIVISOR };
+        let cost = SEARCHED_BYTES_MIN.min(length / SIGNATURE_DIVISOR).max(size.max(length) / divisor);
+        bytes > PAGE && bytes >= cost && self.baseline.hint() != Some(BaselineHint::InPlace)
+    }
+
     /// Makes a batch of the start of an extent, and puts the rest back. Returns `None` if the extent cannot be
     /// compared; it is then queued or unmatched.
     fn start_batch(&mut self, mut extent: Extent, queue: &mut VecDeque<Extent>) -> Option<SegmentRange> {
@@ -240,8 +276,9 @@ impl Comparison {
             return None;
         }
         let length = self.baseline.length;
-        let common =
-            extent.end.min(if length >= extent.size { extent.size } else { length / SEGMENT * SEGMENT });
+        // The segment in which a shorter baseline ends is compared too, if the baseline has a whole page of it.
+        let shared = if length >= extent.size { extent.size } else { length / PAGE * PAGE };
+        let common = extent.end.min(shared.next_multiple_of(SEGMENT));
         if extent.start >= common {
             self.add_unmatched(extent, queue);
             return None;
@@ -295,12 +332,19 @@ impl Comparison {
                 Match::Present => {}
                 Match::Pages(bitmap) => {
                     pages.push(UnchangedPages { offset: segment.start, bitmap });
-                    queue.push_back(Extent { whole: true, ..segment });
+                    self.add_edited(Extent { whole: true, ..segment }, bitmap, queue);
                 }
                 Match::None => self.add_unmatched(segment, queue),
             }
         }
         pages
+    }
+
+    fn add_edited(&mut self, segment: Extent, unchanged: u32, queue: &mut VecDeque<Extent>) {
+        let Some(edited) = &mut self.edited else { return queue.push_back(segment) };
+        let changed = !unchanged & first_pages(self.baseline.length.min(segment.end) - segment.start);
+        self.edited_bytes += u64::from(changed.count_ones()) * PAGE;
+        edited.push(segment);
     }
 
     fn add_unmatched(&mut self, extent: Extent, queue: &mut VecDeque<Extent>) {
@@ -340,23 +384,37 @@ impl Batch {
         );
         (FRAME_HEADER_BYTES + entries.len()) as u64
     }
+
+    fn matches(&self, reply: &CompareReply<'_>, baseline_bytes: u64) -> Vec<Match> {
+        let (present, described) = (u128::from_le_bytes(reply.present), u128::from_le_bytes(reply.described));
+        let mut sums = reply.sums.as_chunks::<SEGMENT_SUMS_BYTES>().0.iter();
+        let match_of = |(index, (segment, own)): (usize, (Extent, &SegmentHashes))| {
+            let sums = if described >> index & 1 == 1 { sums.next() } else { None };
+            if present >> index & 1 == 1 {
+                Match::Present
+            } else if segment.end <= baseline_bytes {
+                match_pages(own, sums, u32::MAX)
+            } else if sums.is_some() {
+                // The receiver has padded the end of its baseline with zeros, which cannot be copied.
+                match_pages(own, sums, first_pages(baseline_bytes - segment.start))
+            } else {
+                Match::None
+            }
+        };
+        self.segments().enumerate().map(match_of).collect()
+    }
 }
 
-fn matches_of(reply: &CompareReply<'_>, hashes: &[SegmentHashes]) -> Vec<Match> {
-    let (present, described) = (u128::from_le_bytes(reply.present), u128::from_le_bytes(reply.described));
-    let mut sums = reply.sums.as_chunks::<SEGMENT_SUMS_BYTES>().0.iter();
-    let match_of = |(index, own): (usize, &SegmentHashes)| {
-        let sums = if described >> index & 1 == 1 { sums.next() } else { None };
-        if present >> index & 1 == 1 { Match::Present } else { match_pages(own, sums) }
-    };
-    hashes.iter().enumerate().map(match_of).collect()
+/// The bitmap of the whole pages in the first `bytes` of a segment.
+fn first_pages(bytes: u64) -> u32 {
+    ((1_u64 << (bytes.min(SEGMENT) / PAGE)) - 1) as u32
 }
 
 /// A segment counts as changed in place if a quarter of its pages with data are unchanged. A segment with very little
-/// data is too small to be found elsewhere.
-fn match_pages(own: &SegmentHashes, sums: Option<&[u8; SEGMENT_SUMS_BYTES]>) -> Match {
+/// data is too small to be found elsewhere. Only the pages in the bitmap `compared` count.
+fn match_pages(own: &SegmentHashes, sums: Option<&[u8; SEGMENT_SUMS_BYTES]>, compared: u32) -> Match {
     let (mut bitmap, mut with_data) = (0u32, 0u32);
-    for (page, &sum) in own.pages.iter().enumerate() {
+    for (page, &sum) in own.pages.iter().enumerate().filter(|(page, _)| compared >> page & 1 == 1) {
         let is_same = sums.is_some_and(|sums| u32::from_le_bytes(sums.as_chunks().0[page]) == sum);
         bitmap |= u32::from(is_same) << page;
         with_data |= u32::from(sum != 0) << page;
@@ -369,9 +427,10 @@ fn match_pages(own: &SegmentHashes, sums: Option<&[u8; SEGMENT_SUMS_BYTES]>) -> 
 }
 
 const SEGMENT: u64 = SEGMENT_BYTES as u64;
+const PAGE: u64 = PAGE_BYTES as u64;
 const BATCH_BYTES: u64 = COMPARED_SEGMENTS_MAX as u64 * SEGMENT;
-/// Batches that the job's thread has not hashed yet. More would delay its packs.
-const HASHING_MAX: usize = 2;
+/// The segments that the job's thread has not hashed yet. More would delay its packs.
+const HASHING_SEGMENTS_MAX: u64 = 2 * COMPARED_SEGMENTS_MAX as u64;
 /// These three limits keep the gaps in the receiver's file below `FRAGMENTS_MAX`, however slow the path is.
 const QUEUED_EXTENTS_MAX: usize = 1024;
 const TASKS_MAX: usize = 4096;
@@ -388,3 +447,7 @@ const SIGNATURE_DIVISOR: u64 = 64;
 const SEARCH_DIVISOR: u64 = 1024;
 /// The same for a sparse object, because that read includes the holes.
 const SPARSE_SEARCH_DIVISOR: u64 = 64;
+/// Appended data is looked up in the signature only if it is at least this fraction of the baseline.
+const APPENDED_DIVISOR: u64 = 8;
+/// The signature of a larger baseline has chunks of more than half a page, so it says little about a changed page.
+const REFINED_BYTES_MAX: u64 = 64 << 20;
