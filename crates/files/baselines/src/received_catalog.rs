@@ -235,6 +235,7 @@ fn listed_contents(incoming: IncomingFile<'_>) -> (Vec<ContentId>, Vec<ContentId
             | EntryExtension::Sparse(_)
             | EntryExtension::FirstName(_)
             | EntryExtension::CopyOf(_)
+            | EntryExtension::Content(_)
             | EntryExtension::ExitStatus(_)
             | EntryExtension::AccessTime(_) => {}
         }

@@ -21,11 +21,11 @@ use crate::baseline::content_id;
 #[must_use]
 pub fn block_sums(file: &[u8], factor: u64) -> Vec<u8> {
     let bytes = block_bytes(file.len());
-    let powers = Powers::of(factor);
+    let tables = Tables::of(factor);
     let whole = file.chunks_exact(bytes);
     let last = (!whole.remainder().is_empty()).then(|| &file[file.len().saturating_sub(bytes)..]);
     let mut sums = Vec::with_capacity(block_sums_bytes(file.len()));
-    for hash in whole.chain(last).map(|block| powers.hash(block)) {
+    for hash in whole.chain(last).map(|block| tables.hash(block)) {
         sums.extend_from_slice(&sum(hash).to_le_bytes()[..BLOCK_SUM_BYTES]);
     }
     sums
@@ -41,7 +41,7 @@ pub fn block_sums_bytes(length: usize) -> usize {
 /// saves less than a quarter, or if the length and checksums are not valid for a small file.
 #[must_use]
 pub fn make_patch(file: &[u8], factor: u64, length: u32, sums: &[u8]) -> Option<Vec<u8>> {
-    let steps = Blocks::new(length as usize, sums)?.find_in(file, &Powers::of(factor));
+    let steps = Blocks::new(length as usize, sums)?.find_in(file, &Tables::of(factor));
     let literals = steps.iter().map(|(literal, _)| literal.len()).sum::<usize>();
     let steps_end = PATCH_HEAD_BYTES + steps.len() * PATCH_STEP_BYTES;
     if (steps_end + literals) * 4 > file.len() * 3 {
@@ -147,17 +147,17 @@ impl Blocks {
     }
 
     /// Computes the steps that produce `file`.
-    fn find_in<'a>(&self, file: &'a [u8], powers: &Powers) -> Vec<Step<'a>> {
-        let (mut steps, polynomial) = (Vec::new(), Polynomial::new(powers.factor));
+    fn find_in<'a>(&self, file: &'a [u8], tables: &Tables) -> Vec<Step<'a>> {
+        let (mut steps, polynomial) = (Vec::new(), Polynomial::new(tables.factor));
         let leaving = LazyCell::new(|| polynomial.leaving(self.bytes));
         let (mut done, mut at, mut next) = (0, 0, 0);
-        let mut window = file.get(..self.bytes).map(|block| powers.hash(block));
+        let mut window = file.get(..self.bytes).map(|block| tables.hash(block));
         while let Some(current) = window {
             if let Some(block) = self.find(sum(current), next) {
                 add(&mut steps, &file[done..at], block * self.bytes, self.bytes);
                 at += self.bytes;
                 (done, next) = (at, block + 1);
-                window = file.get(at..at + self.bytes).map(|block| powers.hash(block));
+                window = file.get(at..at + self.bytes).map(|block| tables.hash(block));
             } else {
                 // No block starts here, so the checksum rolls by one byte, as in rsync.
                 let entering = file.get(at + self.bytes);
@@ -169,7 +169,7 @@ impl Blocks {
         // The search above finds only whole blocks, so the old file's end is compared separately.
         let rest = &file[done..];
         if !rest.is_empty() {
-            let copied = self.same_at_end(file, powers).min(rest.len());
+            let copied = self.same_at_end(file, tables).min(rest.len());
             let start = if copied > 0 { self.length - copied } else { 0 };
             add(&mut steps, &rest[..rest.len() - copied], start, copied);
         }
@@ -177,7 +177,7 @@ impl Blocks {
     }
 
     /// Returns how many trailing bytes of `file` match the old file's overlapping last block.
-    fn same_at_end(&self, file: &[u8], powers: &Powers) -> usize {
+    fn same_at_end(&self, file: &[u8], tables: &Tables) -> usize {
         // If the old file consists of whole blocks, it has no such block.
         if self.sums.len() == self.sorted.len() {
             return 0;
@@ -185,7 +185,7 @@ impl Blocks {
         let bytes = self.bytes.min(self.length);
         let end = file.len().checked_sub(bytes).map(|start| &file[start..]);
         let last = self.sums.last();
-        if end.is_some_and(|end| last == Some(&sum(powers.hash(end)))) { bytes } else { 0 }
+        if end.is_some_and(|end| last == Some(&sum(tables.hash(end)))) { bytes } else { 0 }
     }
 }
 
@@ -222,6 +222,10 @@ impl Polynomial {
         Self { factor: factor >> 4 << 3 }
     }
 
+    fn hash(&self, block: &[u8]) -> u64 {
+        block.iter().fold(0, |hash, byte| self.next(hash, u64::from(*byte)))
+    }
+
     /// Multiplies by the factor and adds `term`. With terms up to [`PRIME`] plus a byte, no value exceeds 2⁶³ + 2⁹: the
     /// first summand is at most half the previous value, and the others stay below 2⁶¹ and 2⁶¹ + 2⁸.
     fn next(&self, hash: u64, term: u64) -> u64 {
@@ -241,64 +245,57 @@ impl Polynomial {
     }
 }
 
-/// Computes the [`Polynomial`] of a whole block. The hash of a *stripe* of bytes is their dot product with the powers of
-/// the factor. The powers are split into 16-bit digits, so that the compiler can use vector instructions.
-struct Powers {
+/// Computes a [`Polynomial`] with one multiplication for eight bytes, like the slicing-by-8 method for CRCs (Kounavis and
+/// Berry, 2005).
+struct Tables {
     factor: u64,
-    /// Each signed digit of the powers for the bytes of a stripe, lowest digit first.
-    digits: [[i16; STRIPE_BYTES]; 4],
-    /// The power that moves a hash past one stripe.
-    stripe_power: u64,
+    /// For each of eight consecutive bytes, the products of its values and its power of the factor.
+    products: [[u64; 256]; 8],
+    eighth_power: u64,
 }
 
-impl Powers {
-    /// Computing the powers takes as long as hashing a small file, and many files share a factor, so each thread keeps its
+impl Tables {
+    /// Building the tables takes as long as hashing a small file, and many files share a factor, so each thread keeps its
     /// latest ones.
     fn of(factor: u64) -> Rc<Self> {
         thread_local! {
-            static LATEST: Cell<Option<Rc<Powers>>> = const { Cell::new(None) };
+            static LATEST: Cell<Option<Rc<Tables>>> = const { Cell::new(None) };
         }
-        let powers = LATEST.take().filter(|latest| latest.factor == factor);
-        let powers = powers.unwrap_or_else(|| Rc::new(Self::new(factor)));
-        LATEST.set(Some(Rc::clone(&powers)));
-        powers
+        let tables = LATEST.take().filter(|latest| latest.factor == factor);
+        let tables = tables.unwrap_or_else(|| Rc::new(Self::new(factor)));
+        LATEST.set(Some(Rc::clone(&tables)));
+        tables
     }
 
     fn new(factor: u64) -> Self {
         let polynomial = Polynomial::new(factor);
-        let mut digits = [[0; STRIPE_BYTES]; 4];
-        let mut power: u64 = 1;
-        for index in (0..STRIPE_BYTES).rev() {
-            let mut rest = power.cast_signed();
-            for row in &mut digits {
-                row[index] = rest as i16;
-                rest = (rest - i64::from(row[index])) >> 16;
+        let mut products = [[0; 256]; 8];
+        let mut power = 1;
+        for table in products.iter_mut().rev() {
+            for value in 1..table.len() {
+                table[value] = reduce(table[value - 1] + power);
             }
             power = reduce(polynomial.next(power, 0));
         }
-        Self { factor, digits, stripe_power: power }
+        Self { factor, products, eighth_power: power }
     }
 
+    /// Each sum has at most eight terms below 2⁶¹, and the hash stays below 2⁶¹ + 8, so nothing overflows.
     fn hash(&self, block: &[u8]) -> u64 {
-        let (start, stripes) = block.as_rchunks::<STRIPE_BYTES>();
-        // Leading zeros do not change a hash.
-        let mut first = [0; STRIPE_BYTES];
-        first[STRIPE_BYTES - start.len()..].copy_from_slice(start);
-        [&first].into_iter().chain(stripes).fold(0, |hash, stripe| {
-            let total = u128::from(hash) * u128::from(self.stripe_power) + self.dot_product(stripe);
-            reduce((total as u64 & PRIME) + (total >> PRIME_BITS) as u64)
-        })
-    }
-
-    fn dot_product(&self, stripe: &[u8; STRIPE_BYTES]) -> u128 {
-        let product = |(byte, digit): (&u8, &i16)| i32::from(*byte) * i32::from(*digit);
-        let sums = self.digits.each_ref().map(|row| stripe.iter().zip(row).map(product).sum::<i32>());
-        sums.iter().rev().fold(0, |total: i128, sum| (total << 16) + i128::from(*sum)).cast_unsigned()
+        let (start, words) = block.as_rchunks::<8>();
+        let mut hash = reduce(Polynomial::new(self.factor).hash(start));
+        let [t0, t1, t2, t3, t4, t5, t6, t7] = &self.products;
+        for &[b0, b1, b2, b3, b4, b5, b6, b7] in words {
+            let first = t0[b0 as usize] + t1[b1 as usize] + t2[b2 as usize] + t3[b3 as usize];
+            let word = first + t4[b4 as usize] + t5[b5 as usize] + t6[b6 as usize] + t7[b7 as usize];
+            let product = u128::from(hash) * u128::from(self.eighth_power << 3);
+            let total =
+                (word & PRIME) + (word >> PRIME_BITS) + (product as u64 >> 3) + (product >> 64) as u64;
+            hash = (total & PRIME) + (total >> PRIME_BITS);
+        }
+        hash
     }
 }
-
-/// The products of this many bytes and digits add up to less than 2³¹.
-const STRIPE_BYTES: usize = 256;
 
 /// A Mersenne prime, so reduction adds the high bits to the low bits.
 const PRIME: u64 = (1 << PRIME_BITS) - 1;
@@ -325,14 +322,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_powers_give_the_rolling_hash() {
+    fn the_tables_give_the_rolling_hash() {
         let mixed: Vec<u8> = (0..700_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
         for factor in [0, 16, 0x9e37_79b9_7f4a_7c15, u64::MAX] {
             let polynomial = Polynomial::new(factor);
-            let powers = Powers::of(factor);
+            let tables = Tables::new(factor);
             for block in (0..700).flat_map(|length| [&mixed[..length], &[0xff; 700][..length]]) {
-                let rolled = block.iter().fold(0, |hash, byte| polynomial.next(hash, u64::from(*byte)));
-                assert_eq!(powers.hash(block), reduce(rolled));
+                assert_eq!(reduce(tables.hash(block)), reduce(polynomial.hash(block)));
             }
         }
     }

@@ -40,6 +40,9 @@ messages! {
         /// Only for [`super::EntryKind::StreamEnd`]: the exit status of the program that has written the stream. Unless it is
         /// present and 0, the data may be truncated, so the receiver keeps the file that the stream replaces.
         ExitStatus(u8) = 20,
+        /// The content ID of an offered file, which the receiver compares only with the file that has the same name. Only
+        /// for the files in the second bitmap of a reply; see [`super::OldVersionSignature`].
+        Content(ContentId) = 21,
     }
 }
 

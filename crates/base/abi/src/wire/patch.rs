@@ -27,7 +27,7 @@ records! {
         /// The old version's size. If it is 0, `sums` is instead a bitmap of the files from `index` on. A set bit means
         /// that the receiver may have an old version that it has not described. The sender may then offer the file
         /// again, with its digest ([`super::ContentDigest`]). If a reply has two bitmaps, the second has the files whose
-        /// signatures did not fit, and their offers need no digest.
+        /// signatures did not fit, and their offers need at most a content ID.
         pub length: u32,
         /// [`BLOCK_SUM_BYTES`] bytes per block.
         pub sums: &'a [u8],

@@ -121,6 +121,8 @@ impl SegmentCopier {
                 Ok(segments) => {
                     if let Some(postponed) = &mut self.postponed {
                         postponed.record(range, &segments);
+                    } else if !self.is_baseline(target) {
+                        target.write_behind(range.start..range.end);
                     }
                     return Ok(segments);
                 }

@@ -99,6 +99,7 @@ impl OwnerIds {
                 | EntryExtension::Sparse(_)
                 | EntryExtension::FirstName(_)
                 | EntryExtension::CopyOf(_)
+                | EntryExtension::Content(_)
                 | EntryExtension::ExitStatus(_)
                 | EntryExtension::AccessTime(_)
                 | EntryExtension::Part(_) => {}

@@ -136,7 +136,8 @@ impl Attributes {
     /// Whether [`Attributes::apply`] would change a file.
     pub(crate) fn differ(&self, file: impl AsFd, extra: &[u8]) -> bool {
         self.differences(&file, extra) != (false, false)
-            || self.kinds.is_fake && self.differ_in(file, extra, is_status)
+            || self.kinds.is_fake
+                && self.differ_in(&file, &list_names(&file).unwrap_or_default(), extra, is_status)
     }
 
     /// Whether [`Attributes::apply`] would change a file's ACLs, and whether it would change its other attributes.
@@ -144,20 +145,26 @@ impl Attributes {
         let acl_names = if self.kinds.is_fake { STORED_ACL_NAMES } else { ACL_NAMES };
         let is_acl = |name: &[u8]| acl_names.contains(&name);
         let is_other = |name: &[u8]| !(is_acl(name) || self.kinds.is_fake && is_status(name));
+        let names = list_names(&file).unwrap_or_default();
         (
-            self.kinds.acls && self.differ_in(&file, extra, is_acl),
-            self.kinds.users && self.differ_in(&file, extra, is_other),
+            self.kinds.acls && self.differ_in(&file, &names, extra, is_acl),
+            self.kinds.users && self.differ_in(&file, &names, extra, is_other),
         )
     }
 
-    fn differ_in(&self, file: impl AsFd, extra: &[u8], is_compared: impl Fn(&[u8]) -> bool) -> bool {
+    fn differ_in(
+        &self,
+        file: impl AsFd,
+        names: &[u8],
+        extra: &[u8],
+        is_compared: impl Fn(&[u8]) -> bool,
+    ) -> bool {
         let kinds = self.kinds_for(extra);
-        let mut buffer = vec![0; NAMES_BYTES_MAX];
-        let listed = names_of(xattr::list(&file, &mut buffer).unwrap_or_default()).map(CStr::to_bytes);
+        let listed = names_of(names).map(CStr::to_bytes);
         let count = listed.filter(|name| self.is_selected(kinds, name) && is_compared(name)).count();
         let is_present = |wanted: Attribute<'_>| {
             let Ok(name) = CString::new(wanted.name) else { return false };
-            xattr::value(&file, &name, &mut buffer[..=wanted.value.len()]).is_ok_and(|value| {
+            xattr::value(&file, &name, &mut vec![0; wanted.value.len() + 1]).is_ok_and(|value| {
                 value == wanted.value
                     || kinds.is_fake
                         && STORED_ACL_NAMES.contains(&wanted.name)
@@ -375,18 +382,36 @@ pub(crate) fn attributes_in(extra: &[u8]) -> impl Iterator<Item = Attribute<'_>>
         | EntryExtension::Sparse(_)
         | EntryExtension::FirstName(_)
         | EntryExtension::CopyOf(_)
+        | EntryExtension::Content(_)
         | EntryExtension::ExitStatus(_)
         | EntryExtension::AccessTime(_)
         | EntryExtension::Part(_) => None,
     })
 }
 
+fn list_names(file: impl AsFd) -> Result<Vec<u8>, Errno> {
+    read_up_to(NAMES_BYTES_MAX, |buffer| xattr::list(&file, buffer).map(<[u8]>::len))
+}
+
+/// Reads names or a value of at most `bytes_max` bytes. The kernel allocates and clears as much memory as the buffer has,
+/// so a short buffer is tried first.
+fn read_up_to(bytes_max: usize, read: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Result<Vec<u8>, Errno> {
+    let read_into = |mut buffer: Vec<u8>| {
+        let length = read(&mut buffer)?;
+        buffer.truncate(length);
+        Ok(buffer)
+    };
+    match read_into(vec![0; USUAL_BYTES_MAX]) {
+        Err(Errno::ERANGE) => read_into(vec![0; bytes_max]),
+        result => result,
+    }
+}
+
 fn apply_all(file: impl AsFd, is_selected: &dyn Fn(&[u8]) -> bool, extra: &[u8]) -> Result<(), Errno> {
     let wanted = || attributes_in(extra).filter(move |attribute| is_selected(attribute.name));
-    let mut names = vec![0; NAMES_BYTES_MAX];
-    match xattr::list(&file, &mut names) {
+    match list_names(&file) {
         Ok(listed) => {
-            for name in names_of(listed).filter(|name| is_selected(name.to_bytes())) {
+            for name in names_of(&listed).filter(|name| is_selected(name.to_bytes())) {
                 if !wanted().any(|attribute| attribute.name == name.to_bytes()) {
                     ignore_none(xattr::remove(&file, name))?;
                 }
@@ -432,6 +457,7 @@ const CAPABILITY: &CStr = c"security.capability";
 pub(super) const ACL_NAMES: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 /// linux/limits.h, `XATTR_LIST_MAX`.
 const NAMES_BYTES_MAX: usize = 64 * 1024;
+const USUAL_BYTES_MAX: usize = 512;
 const NOT_PRIVILEGED: &str = "security.capability or trusted.* attributes were left out: a send needs a `privileged` \
     export, a fetch needs --owner";
 const NO_CAPABILITY: &str = "security.capability or trusted.* attributes were left out: the receiving process \

@@ -4,7 +4,7 @@
 //!
 //! If the reply has the signature of a file's old version, the file is sent as a delta. A file is offered again
 //! - with its digest, if the receiver may have it under another name;
-//! - if its signature did not fit into the reply. It then gets a digest if many files have only been touched, so that the
+//! - if its signature did not fit into the reply. It then gets its content ID if many files have only been touched, so that the
 //!   receiver can keep them;
 //! - after the walk, if it is missing and has hard links, because the receiver may have one of the other names.
 use std::collections::{BTreeMap, VecDeque};
@@ -83,9 +83,20 @@ pub(crate) struct Offer {
     pub(crate) linked: Option<Linked>,
     /// The number of its earlier offers.
     repeats: u8,
-    has_digest: bool,
+    /// What identifies the content in its latest offer.
+    pub(super) proof: Proof,
     /// It was offered as a copy of another entry.
     pub(super) is_copy: bool,
+}
+
+/// The record with which an offer lets the receiver recognise a file's content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Proof {
+    None,
+    /// For the file that has the same name.
+    ContentId,
+    /// For any file.
+    Digest,
 }
 
 /// A source's top directory, from which offered files are reopened.
@@ -156,7 +167,7 @@ impl OfferState {
         if let Some(earlier) = earlier.filter(|earlier| earlier.old_version.is_some()) {
             let bytes = OLD_VERSION_SIGNATURE_BYTES + block_sums_bytes(size as usize);
             // A touched file needs no signature. If the guess is wrong, the last offer has room for it.
-            let is_guess = earlier.is_unsigned() && earlier.has_digest && earlier.repeats + 1 < REPEATS_MAX;
+            let is_guess = earlier.proof == Proof::ContentId && earlier.repeats + 1 < REPEATS_MAX;
             self.signature_bytes += if is_guess { self.edited_share_of(bytes) } else { bytes };
         }
         let root = earlier.map(|offer| &offer.root).or(self.root.as_ref());
@@ -169,7 +180,7 @@ impl OfferState {
             old_version: None,
             linked,
             repeats: earlier.map_or(0, |earlier| earlier.repeats + 1),
-            has_digest: earlier.is_some_and(|earlier| earlier.has_digest),
+            proof: earlier.map_or(Proof::None, |earlier| earlier.proof),
             is_copy: false,
         });
     }
@@ -226,7 +237,7 @@ impl OfferState {
             if bits >> (index % 8) & 1 == 0 {
                 self.counts.held.add(offer.size);
                 self.refused_copies -= i64::from(offer.is_copy);
-                if offer.has_digest {
+                if offer.proof == Proof::ContentId {
                     self.note_compared(false);
                 }
                 continue;
@@ -240,7 +251,9 @@ impl OfferState {
                     let queue = if self.keeps_order { &mut self.again } else { &mut self.late };
                     queue.push_back(offer);
                 }
-                Some(OldVersion::Unknown) if may_repeat && !offer.has_digest && offer.size >= BYTES_MIN => {
+                Some(OldVersion::Unknown)
+                    if may_repeat && offer.proof != Proof::Digest && offer.size >= BYTES_MIN =>
+                {
                     self.again.push_back(offer)
                 }
                 Some(OldVersion::Unsigned) if may_repeat => self.again.push_back(offer),
@@ -275,11 +288,12 @@ impl OfferState {
     pub(super) fn next_repeated(&mut self, is_walked: bool) -> Option<Entry> {
         let queue = if self.again.is_empty() && is_walked { &mut self.late } else { &mut self.again };
         let mut offer = queue.pop_front()?;
-        offer.has_digest = match offer.old_version.as_deref() {
-            Some(OldVersion::Unknown) => true,
-            // A digest costs both nodes a read. A file whose digest has not matched needs it no more.
-            Some(OldVersion::Unsigned) => !offer.has_digest && 4 * self.edited <= 3 * self.compared,
-            Some(OldVersion::Signature { .. }) | None => false,
+        // Hashing costs both nodes a read, which is wasted if the file has been edited.
+        let may_be_touched = offer.proof == Proof::None && 4 * self.edited <= 3 * self.compared;
+        offer.proof = match offer.old_version.as_deref() {
+            Some(OldVersion::Unknown) => Proof::Digest,
+            Some(OldVersion::Unsigned) if may_be_touched => Proof::ContentId,
+            Some(OldVersion::Unsigned | OldVersion::Signature { .. }) | None => Proof::None,
         };
         self.repeated_ahead += 1;
         Some(self.entry_of(offer, 0))
@@ -323,16 +337,5 @@ impl OfferState {
         let full = self.open.values().filter(|offers| offers.len() >= FILES_MAX).count();
         let in_flight = self.open.len() - full + full.div_ceil(FULL_OFFERS_PER_PACK);
         !self.has_wanted() && in_flight >= enough
-    }
-}
-
-impl Offer {
-    /// Whether a repeated offer of the file needs a digest, because the receiver may have its content.
-    pub(super) const fn needs_digest(&self) -> bool {
-        self.has_digest
-    }
-
-    fn is_unsigned(&self) -> bool {
-        matches!(self.old_version.as_deref(), Some(OldVersion::Unsigned))
     }
 }

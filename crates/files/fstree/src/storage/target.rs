@@ -1,11 +1,13 @@
 //! The writer of one large file or stream. Transfers, orders and streams all write through it, so it alone decides which
 //! pages are left out, and whether a write is direct, buffered or appended. It neither flushes nor names the file.
+use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_sys::fs::write_full;
 use dwcp_sys::reflink::clone_range;
+use dwcp_sys::writeback::start_writeback_of;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::fstat;
@@ -14,7 +16,9 @@ use super::appender::Appender;
 use super::bulk::writer::{BulkWriter, Filling};
 use super::caches::cached_status;
 use super::changed_pages::changed_pages;
+use super::durable::SYNCFS_TYPES;
 use super::extents::Zeros;
+use super::file_system::FileSystem;
 use super::medium::Medium;
 use super::read_at::ReadAt;
 use super::resume_map::Partial;
@@ -167,6 +171,17 @@ impl Target {
             }
         }
         result
+    }
+
+    /// Lets the disk write a finished range while the job continues. A large file does that by itself.
+    pub fn write_behind(&self, range: Range<u64>) {
+        if self.writer.is_none()
+            && SYNCFS_TYPES.contains(&FileSystem::of(&self.fd).kind)
+            && let Err(errno) = start_writeback_of(&self.fd, range)
+        {
+            // The file's flush reports a write that has failed.
+            tracing::debug!(%errno, "cannot start writeback");
+        }
     }
 
     /// Shares the blocks that another file has in the same range.

@@ -10,7 +10,7 @@ use dwcp_sys::xattr;
 use nix::errno::Errno;
 use nix::libc::{S_IFLNK, S_IFMT};
 
-use super::{Kinds, LABELS, NAMES_BYTES_MAX, is_filtered, names_of};
+use super::{Kinds, LABELS, is_filtered, list_names, names_of, read_up_to};
 use crate::error::EntryError;
 use crate::filters::AttributeFilter;
 use crate::metadata::capabilities::Capability;
@@ -132,8 +132,7 @@ impl AttributeReader {
                 if self.kinds.trusted { Attribute::LISTED_TRUSTED } else { Attribute::LISTED_CAPABILITY };
             list.push(&EntryExtension::Attribute(Attribute { name, value: b"" }));
         }
-        let (mut names, mut buffer) = (vec![0; NAMES_BYTES_MAX], Vec::new());
-        let listed = match xattr::list(&file, &mut names) {
+        let listed = &match list_names(&file) {
             Err(Errno::EOPNOTSUPP) => return Ok(()),
             other => other?,
         };
@@ -158,15 +157,15 @@ impl AttributeReader {
                 }
                 continue;
             }
-            buffer.resize(SHORT_BYTES_MAX, 0);
-            let value = match xattr::value(&file, name, &mut buffer) {
+            let read = |buffer: &mut [u8]| xattr::value(&file, name, buffer).map(<[u8]>::len);
+            let value = &match read_up_to(SHORT_BYTES_MAX, read) {
                 Err(Errno::ENODATA | Errno::EOPNOTSUPP) => continue,
                 other => other?,
             };
             let value = if self.is_fake {
                 fake_super::original_value(Attribute { name: stored_name, value }, mode)?
             } else {
-                Some(value.into())
+                Some(value[..].into())
             };
             let Some(value) = value.as_deref() else { continue };
             if !list.push(&EntryExtension::Attribute(Attribute { name: bytes, value })) {

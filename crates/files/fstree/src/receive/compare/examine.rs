@@ -10,7 +10,9 @@ use nix::errno::Errno;
 use nix::fcntl::readlinkat;
 use nix::sys::stat::FileStat;
 
-use super::quick_check::{Examined, Known, PATCHED_BYTES_MIN, SmallFile, digest, has_content, status};
+use super::quick_check::{
+    Examined, Known, PATCHED_BYTES_MIN, SmallFile, content_id, digest, has_content, status,
+};
 use crate::destination::dir_cache::Directory;
 use crate::metadata::kind_of;
 use crate::metadata::xattr::Attributes;
@@ -49,7 +51,7 @@ impl Examiner<'_> {
         let mut slots = &mut findings[..];
         let mut chunks = Vec::new();
         let reads_content = self.compares_content
-            || self.finds_touched && questions.last().is_some_and(|last| digest(last.entry).is_some());
+            || self.finds_touched && questions.last().is_some_and(|last| has_digest(last.entry));
         for siblings in questions.chunk_by(|one, next| std::ptr::eq(one.parent, next.parent)) {
             let is_large = |question: &Question<'_>| question.entry.header.kind == EntryKind::Object;
             let length = if self.compares_content && siblings.iter().any(is_large) {
@@ -102,7 +104,7 @@ impl Examiner<'_> {
                 // A time that differs by less than FAT's granularity may still count as equal.
                 let differs = !has_size || stat.st_mtime.abs_diff(entry.header.mtime_s) > 2;
                 let is_offer = entry.header.kind == EntryKind::Offered;
-                let may_be_touched = self.finds_touched && is_offer && differs && digest(entry).is_some();
+                let may_be_touched = self.finds_touched && is_offer && differs && has_digest(entry);
                 let content = (self.compares_content || may_be_touched)
                     .then(|| has_size && has_content(parent, leaf, entry));
                 examined.known = Known { content, attributes: has_size && has_attributes() };
@@ -140,6 +142,10 @@ impl Examiner<'_> {
             .ok()?;
         SmallFile::open(parent, leaf)?.load().map(Box::new)
     }
+}
+
+fn has_digest(entry: &Entry<'_>) -> bool {
+    content_id(entry).is_some() || digest(entry).is_some()
 }
 
 /// Processing one name of an inode can change what its other names show.

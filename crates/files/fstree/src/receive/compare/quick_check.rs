@@ -4,7 +4,10 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use dwcp_abi::wire::{Entry, EntryExtension, EntryHeader, EntryKind, PATCHED_BYTES_MAX, extension_records};
+use dwcp_abi::wire::{
+    ContentId, Entry, EntryExtension, EntryHeader, EntryKind, PATCHED_BYTES_MAX, extension_records,
+};
+use dwcp_compression::id_of_digest;
 use dwcp_sys::xattr;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -378,9 +381,20 @@ pub(crate) fn starts_with_content(file: &OwnedFd, entry: &Entry<'_>) -> bool {
             .of_object(sparse == Some(wanted))
             .of_file(file, entry.header.size)
             .map(|found| found == Some(wanted)),
-        (_, None) => Ok(false),
+        (_, None) => content_id(entry).map_or(Ok(false), |wanted| {
+            let found = DigestKind::Blake3.of_file(file, entry.header.size)?;
+            Ok(found.is_some_and(|found| id_of_digest(&found) == wanted))
+        }),
     };
     is_equal.unwrap_or(false)
+}
+
+/// The content ID in an entry's records, if there is one.
+pub(crate) fn content_id(entry: &Entry<'_>) -> Option<ContentId> {
+    extension_records(entry.extra).find_map(|record| match record {
+        Ok(EntryExtension::Content(content)) => Some(content),
+        _ => None,
+    })
 }
 
 /// The content digest in an entry's records, if there is one.
@@ -396,6 +410,7 @@ pub(crate) fn digest(entry: &Entry<'_>) -> Option<[u8; 32]> {
         | EntryExtension::Sparse(_)
         | EntryExtension::FirstName(_)
         | EntryExtension::CopyOf(_)
+        | EntryExtension::Content(_)
         | EntryExtension::ExitStatus(_)
         | EntryExtension::AccessTime(_)
         | EntryExtension::Part(_) => None,

@@ -23,6 +23,7 @@ pub(crate) fn node(extra: &[u8]) -> Option<Node> {
         | EntryExtension::Sparse(_)
         | EntryExtension::FirstName(_)
         | EntryExtension::CopyOf(_)
+        | EntryExtension::Content(_)
         | EntryExtension::ExitStatus(_)
         | EntryExtension::AccessTime(_)
         | EntryExtension::Part(_) => None,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::wire::{ContentDigest, EntryExtension, ErrorCode, SkipReason};
+use dwcp_compression::id_of_digest;
 use dwcp_sys::arena::Arena;
 use nix::dir::Type;
 use nix::sys::stat::FileStat;
@@ -16,7 +17,7 @@ use crate::metadata::{atime, kind_of};
 use crate::policies::OnChange;
 use crate::source::directory::CountedDescriptor;
 use crate::source::entry::{Body, Demand, Examined, Object, Payload};
-use crate::source::offers::Offer;
+use crate::source::offers::Proof;
 use crate::storage::clock_tick::await_next_tick;
 use crate::storage::cold_pages::ColdPages;
 use crate::storage::consistency::{Timestamps, compare_with_status};
@@ -98,10 +99,16 @@ impl Examination<'_> {
     /// Adds the records of an offer. Returns false if the offer needs a digest and the file changes or cannot be read;
     /// the caller then tries to send the file.
     fn offer(&self, file: &OwnedFd, stat: &FileStat, list: &mut ExtraList) -> bool {
-        if self.examiner.plan.content.attaches_digests || self.name.offer().is_some_and(Offer::needs_digest) {
+        let requested = self.name.offer().map_or(Proof::None, |offer| offer.proof);
+        let proof = if self.examiner.plan.content.attaches_digests { Proof::Digest } else { requested };
+        if proof != Proof::None {
             let Ok(digest) = self.digest(file, stat, DigestKind::Blake3) else { return false };
-            // If the digest does not fit next to the other records, the receiver requests the file.
-            list.push(&EntryExtension::Digest(ContentDigest { digest }));
+            // If the record does not fit next to the others, the receiver requests the file.
+            list.push(&if proof == Proof::Digest {
+                EntryExtension::Digest(ContentDigest { digest })
+            } else {
+                EntryExtension::Content(id_of_digest(&digest))
+            });
         }
         self.push_allocated(file, stat, list);
         true
