@@ -4,6 +4,7 @@ mod directory;
 mod duplicates;
 mod entry;
 mod examine;
+mod name_index;
 mod offers;
 pub(crate) mod old_version;
 mod pack_entry;
@@ -17,8 +18,8 @@ pub(crate) mod seen_files;
 pub(crate) mod sent_files;
 pub(crate) mod similar;
 pub(crate) mod source_file;
+mod source_listing;
 pub(crate) mod source_merge;
-mod top_names;
 mod walk;
 
 pub(crate) use duplicates::COPIED_BYTES_MIN;

@@ -134,7 +134,7 @@ const SEEN_FILES_MAX: usize = 1 << 18;
 const SEEN_MEMORY_MAX: usize = 16 << 20;
 
 impl Scanner {
-    /// Creates a scanner that walks `sources` as planned. It opens nothing yet.
+    /// Creates a scanner that walks `sources` as planned.
     #[must_use]
     pub fn new(sources: Vec<Source>, mut plan: ScanPlan, mut limits: Limits) -> Self {
         let policies = plan.policies;

@@ -1,6 +1,6 @@
 //! Finds out whether other sources of a job contain the same path. As in rsync, directories merge, a directory takes
-//! precedence over any other type, and otherwise the first source takes precedence. The walk queries every name; the
-//! answer is looked up in the other sources' directories.
+//! precedence over any other type, and otherwise the first source takes precedence. The walk queries every name. The
+//! [index](super::name_index) names the sources that may have it, and a lookup in their directories decides.
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::os::fd::OwnedFd;
@@ -9,12 +9,12 @@ use std::sync::Arc;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
-use nix::sys::stat::{FileStat, fstat, fstatat};
+use nix::sys::stat::{FileStat, fstatat};
 
+use super::name_index::{Holders, Kind, NameIndex, SEARCHED_SOURCES_MAX};
 use super::roots::{OpenedSource, Source};
-use super::top_names::TopNames;
+use super::source_listing::{SourceDirectories, open};
 use crate::metadata::kind_of;
-use crate::paths::beneath;
 use crate::paths::beneath::Links;
 use crate::paths::regular::is_same;
 use crate::paths::selection::Selection;
@@ -33,15 +33,25 @@ pub(crate) struct Sources {
     begun: usize,
     /// Whether each source was started, by index.
     is_begun: Vec<bool>,
-    top_names: TopNames,
-    /// First component of the last queried path; empty if there was no query since the current source started.
-    first: Vec<u8>,
-    /// The other sources that can contain that component. Usually there are none, and nothing is looked up.
-    rivals: Vec<usize>,
+    /// Some source has a list.
+    pub(crate) has_lists: bool,
+    index: NameIndex,
+    /// The directory of the last queried path; `None` if there was no query since the current source started.
+    parent: Option<(Vec<u8>, Holders)>,
     /// Recently searched directories, the newest first.
     opened: VecDeque<Opened>,
     /// File systems that are mounted inside a source are not sent.
     pub(crate) stays_on_file_systems: bool,
+    /// The number of names that were looked up in other sources.
+    #[cfg(test)]
+    pub(crate) lookups: usize,
+}
+
+/// The entries of other sources that a search accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sought {
+    Directory,
+    Any,
 }
 
 /// An entry that another source has under the same path.
@@ -64,17 +74,24 @@ struct Opened {
 }
 
 /// The number of directories that stay open for later queries.
-const OPENED_MAX: usize = 16;
+const OPENED_MAX: usize = 2 * SEARCHED_SOURCES_MAX;
 
 impl Sources {
-    pub(crate) fn new(all: Vec<Source>, selections: Vec<Option<Selection>>) -> Self {
+    pub(crate) fn new(
+        all: Vec<Source>,
+        selections: Vec<Option<Selection>>,
+        stays_on_file_systems: bool,
+    ) -> Self {
         let selections = Vec::from_iter(selections.into_iter().map(|selection| selection.map(Arc::new)));
+        let directories = SourceDirectories { sources: &all, selections: &selections, stays_on_file_systems };
         Self {
             order: (0..all.len()).collect(),
             is_begun: vec![false; all.len()],
-            top_names: TopNames::new(&all, &selections),
+            has_lists: selections.iter().any(Option::is_some),
+            index: NameIndex::new(all.len(), &directories),
             all,
             selections,
+            stays_on_file_systems,
             ..Self::default()
         }
     }
@@ -95,7 +112,7 @@ impl Sources {
         let index = *self.order.get(self.begun)?;
         self.is_begun[index] = true;
         self.begun += 1;
-        self.first.clear();
+        self.parent = None;
         Some(self.all[index].clone())
     }
 
@@ -135,26 +152,44 @@ impl Sources {
         sources.filter_map(|index| self.all[index].locate(path, last).ok()).find(exists).ok_or(Errno::ENOENT)
     }
 
-    /// The entries that the other sources have under a path, in the order of the sources.
-    pub(crate) fn rivals(&mut self, path: &[u8]) -> Vec<Duplicate> {
-        if self.all.len() == 1 {
-            return Vec::new();
-        }
-        let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
-        if self.first != first {
-            self.first = first.to_vec();
-            let current = self.index();
-            self.top_names.note(current, first);
-            self.rivals = self.candidates(first).filter(|source| *source != current).collect();
-        }
-        let ((parent, leaf), indices) = (split(path), 0..self.rivals.len());
-        let lookup = |index: usize| {
-            let source = Some(self.rivals[index]).filter(|source| self.selects(*source, path))?;
-            let spares_mounts = self.stays_on_file_systems;
-            let stat = mount_point::status(self.directory(source, parent)?, leaf, spares_mounts).ok()?;
-            Some(Duplicate { source, is_earlier: self.is_begun[source], stat })
+    /// Records a path that the walk has found in the current source. Call this before [`Sources::next_rival`].
+    pub(crate) fn note(&mut self, path: &[u8], is_directory: bool) {
+        let (source, directory) = (self.index(), split(path).0);
+        let Self { all, selections, stays_on_file_systems, index, parent, .. } = self;
+        parent.take_if(|(previous, _)| previous != directory);
+        let (_, holders) = parent.get_or_insert_with(|| {
+            let directories =
+                SourceDirectories { sources: all, selections, stays_on_file_systems: *stays_on_file_systems };
+            (directory.to_vec(), index.enter(directory, &directories))
+        });
+        index.note(source, holders, path, if is_directory { Kind::Directory } else { Kind::Other });
+    }
+
+    /// The entry under the noted path in the first other source that has one, and whose index is at least `start`.
+    pub(crate) fn next_rival(&mut self, path: &[u8], sought: Sought, mut start: usize) -> Option<Duplicate> {
+        let kinds: &[Kind] = match sought {
+            Sought::Directory => &[Kind::Directory],
+            Sought::Any => &[Kind::Directory, Kind::Other],
         };
-        indices.filter_map(lookup).collect()
+        let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
+        let ((parent, leaf), spares_mounts) = (split(path), self.stays_on_file_systems);
+        loop {
+            let (_, holders) = self.parent.as_ref()?;
+            let source = self.index.candidates(holders, path, kinds, start).next()?;
+            start = source + 1;
+            if source == self.index() || !may_have(&self.all[source], first) || !self.selects(source, path) {
+                continue;
+            }
+            #[cfg(test)]
+            {
+                self.lookups += 1;
+            }
+            let Some(directory) = self.directory(source, parent) else { continue };
+            let Ok(stat) = mount_point::status(directory, leaf, spares_mounts) else { continue };
+            if sought == Sought::Any || kind_of(&stat) == Some(Type::Directory) {
+                return Some(Duplicate { source, is_earlier: self.is_begun[source], stat });
+            }
+        }
     }
 
     /// Whether a source other than the current one can contain this top-level name.
@@ -174,25 +209,19 @@ impl Sources {
 
     /// The indexes of the sources that can contain a path that starts with this component.
     fn candidates(&self, first: &[u8]) -> impl Iterator<Item = usize> {
-        self.top_names.candidates(first).into_iter().filter(move |index| may_have(&self.all[*index], first))
-    }
-
-    /// The directory that the user has named in a source, at or above the directory `path`.
-    fn top_of<'a>(&'a self, source: usize, path: &'a [u8]) -> &'a [u8] {
-        match self.selections.get(source).and_then(Option::as_ref) {
-            Some(selection) if selection.lists(path) => path,
-            Some(selection) => selection.listed_ancestor(path).unwrap_or(path),
-            None if path.is_empty() => path,
-            None => self.all[source].arrives_as(),
-        }
+        self.index.top_candidates(first).into_iter().filter(move |index| may_have(&self.all[*index], first))
     }
 
     /// The directory of a source that corresponds to a destination path.
     fn directory(&mut self, source: usize, path: &[u8]) -> Option<&OwnedFd> {
         let known = self.opened.iter().position(|opened| opened.source == source && opened.path == path);
         let index = known.unwrap_or_else(|| {
-            let directory =
-                open(&self.all[source], path, self.stays_on_file_systems.then(|| self.top_of(source, path)));
+            let directories = SourceDirectories {
+                sources: &self.all,
+                selections: &self.selections,
+                stays_on_file_systems: self.stays_on_file_systems,
+            };
+            let directory = directories.open(source, path);
             self.opened.truncate(OPENED_MAX - 1);
             self.opened.push_front(Opened { source, path: path.to_vec(), directory });
             0
@@ -205,15 +234,4 @@ impl Sources {
 fn may_have(source: &Source, first: &[u8]) -> bool {
     let name = source.arrives_as();
     name.is_empty() || name == first
-}
-
-/// Opens a source's directory if its contents are sent. They are not sent if the path contains a symlink, or if the
-/// directory is on another file system than `top`.
-fn open(source: &Source, path: &[u8], top: Option<&[u8]>) -> Option<OwnedFd> {
-    let (OpenedSource::Contents(from) | OpenedSource::Entry(from, _)) = source.open().ok()?;
-    let walk = |path| beneath::walk(&from, &beneath::components(path, Links::Refuse)?, Links::Refuse).ok();
-    let device = |directory: &OwnedFd| fstat(directory).ok().map(|stat| stat.st_dev);
-    let directory = walk(path)?;
-    let is_sent = top.is_none_or(|top| walk(top).is_some_and(|top| device(&top) == device(&directory)));
-    is_sent.then_some(directory)
 }

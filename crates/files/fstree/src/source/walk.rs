@@ -6,6 +6,8 @@ mod listed;
 mod names;
 mod rules;
 mod selecting;
+#[cfg(test)]
+mod tests;
 
 use std::fmt::Debug;
 use std::ops::Range;
@@ -23,7 +25,7 @@ use nix::sys::stat::FileStat;
 use super::directory::Directory;
 use super::entry::read_error;
 use super::roots::{OpenedSource, Source};
-use super::source_merge::Sources;
+use super::source_merge::{Duplicate, Sought, Sources};
 use crate::error::EntryError;
 use crate::filters::{DirectoryRules, Filters};
 use crate::metadata::kind_of;
@@ -106,12 +108,11 @@ enum Item {
 }
 
 impl Walk {
-    /// Creates a walk over `sources`. It opens nothing yet.
+    /// Creates a walk over `sources`.
     pub(crate) fn new(sources: Vec<Source>, plan: ScanPlan, depth_max: usize) -> Self {
         let ScanPlan { policies, filters, unpruned, selections, .. } = plan;
         let own_files = sources.first().map(Source::own_files).unwrap_or_default();
-        let mut sources = Sources::new(sources, selections);
-        sources.stays_on_file_systems = policies.walk.stays_on_file_systems;
+        let mut sources = Sources::new(sources, selections, policies.walk.stays_on_file_systems);
         if policies.walk.sorting == Sorting::Complete {
             sources.sort_as_rsync();
         }
@@ -190,34 +191,38 @@ impl Walk {
     /// is the very same file as the one that wins.
     fn merge(&mut self, item: Item) -> Option<Item> {
         self.is_merged = false;
-        if !matches!(item, Item::Name(_)) {
+        if !matches!(item, Item::Name(_)) || self.sources.all.len() == 1 {
             return Some(item);
         }
         let is_directory = |stat: &FileStat| kind_of(stat) == Some(Type::Directory);
-        let mut rivals = self.sources.rivals(&self.path);
-        rivals.retain(|rival| self.reaches_in_source(rival.source));
-        rivals.retain(|rival| !self.is_excluded_in_source(rival.source, is_directory(&rival.stat)));
-        self.has_rival = !rivals.is_empty();
-        if rivals.is_empty() {
-            return Some(item);
-        }
+        let is_listed_as_directory = self.is_directory(&item);
+        self.sources.note(&self.path, is_listed_as_directory);
+        let first = self.first_rival(Sought::Any, 0);
+        self.has_rival = first.is_some();
+        let Some(first) = first else { return Some(item) };
         // The visit reports a name that cannot be inspected.
         let Ok(stat) = self.stat() else { return Some(item) };
+        // Thousands of sources may have this path, but only the first entry and the first directory can win.
+        let winner = if is_directory(&first.stat) {
+            first
+        } else {
+            self.first_rival(Sought::Directory, first.source + 1).unwrap_or(first)
+        };
         let omitted = |text| {
             if self.plan.skips_silently {
                 return Some(Item::Skipped(SkipReason::Unselected));
             }
             Some(Item::Broken(EntryError::new(CauseKind::LeftOut, &self.path, text)))
         };
-        let directory = rivals.iter().find(|rival| is_directory(&rival.stat));
-        if !is_directory(&stat) && directory.is_some() {
+        if !is_directory(&stat) && is_directory(&winner.stat) {
             return omitted(TYPE_CONFLICT);
         }
-        let winner = if is_directory(&stat) { directory } else { rivals.first() };
-        let Some(winner) = winner.filter(|winner| winner.is_earlier) else { return Some(item) };
+        // A directory takes precedence over the other types. Among equals, the earlier source does.
+        if is_directory(&stat) != is_directory(&winner.stat) || !winner.is_earlier {
+            return Some(item);
+        }
         // The earlier source may not have sent the contents of a mount point, or those that it does not list.
-        let is_partial =
-            self.sources.stays_on_file_systems || !self.sources.selections.iter().all(Option::is_none);
+        let is_partial = self.sources.stays_on_file_systems || self.sources.has_lists;
         let is_whole = !(is_partial && is_directory(&stat));
         if is_same(&winner.stat, &stat) && is_whole {
             return None;
@@ -227,6 +232,19 @@ impl Walk {
         }
         self.is_merged = true;
         Some(item)
+    }
+
+    /// The first entry that another source sends under the current path, among the sources from the index `start` on.
+    fn first_rival(&mut self, sought: Sought, mut start: usize) -> Option<Duplicate> {
+        loop {
+            let rival = self.sources.next_rival(&self.path, sought, start)?;
+            let is_directory = kind_of(&rival.stat) == Some(Type::Directory);
+            if self.reaches_in_source(rival.source) && !self.is_excluded_in_source(rival.source, is_directory)
+            {
+                return Some(rival);
+            }
+            start = rival.source + 1;
+        }
     }
 
     fn is_excluded(&self, item: &Item) -> bool {
