@@ -24,7 +24,7 @@ pub fn send_early_report(node: &SharedState, job: JobKey, deletes: bool, mailbox
     let read = move |buffer: &mut [u8], offset: u64| {
         state_files::open(&path, Access::Read).and_then(|file| file.read_at(buffer, offset)).unwrap_or(0)
     };
-    spawn(job, move || mailbox.send_growing(read))
+    spawn(job, move || mailbox.send_growing(read, crossbeam_channel::never()))
 }
 
 /// Starts the sender's thread, which ends with the job.

@@ -2,9 +2,10 @@
 //! when the job ends, because the worker then drops its end of the channel.
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, select};
+use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, never, select};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{
     ATTACHMENT_PART_BYTES, ATTACHMENT_WINDOW_PARTS, AttachmentAck, AttachmentKind, AttachmentMessage,
@@ -116,26 +117,40 @@ impl Mailbox {
 
     /// Sends an attachment while it grows, until the job ends or the peer has had enough. `read` fills a buffer from an
     /// offset with the bytes that exist so far, and returns their number.
-    pub(super) fn send_growing(&self, read: impl Fn(&mut [u8], u64) -> usize) {
+    ///
+    /// A message in `requests` has the new bytes sent at once, and is answered when the peer has processed them.
+    pub(super) fn send_growing(
+        &self,
+        read: impl Fn(&mut [u8], u64) -> usize,
+        mut requests: Receiver<mpsc::Sender<()>>,
+    ) {
         let mut buffer = vec![0; ATTACHMENT_PART_BYTES];
         let mut acknowledged = 0;
         let mut next = 0;
         let mut timeout = GROWTH_INTERVAL;
+        let mut waiting = None;
         loop {
-            match self.inbox.recv_timeout(timeout).as_deref().map(AttachmentMessage::decode) {
-                Ok(Ok(AttachmentMessage::Ack(ack))) if ack.is_done => return,
-                Ok(Ok(AttachmentMessage::Ack(ack))) => {
-                    acknowledged = ack.received.clamp(acknowledged, next);
-                    timeout = GROWTH_INTERVAL;
+            select! {
+                recv(self.inbox) -> payload => match payload.as_deref().map(AttachmentMessage::decode) {
+                    Ok(Ok(AttachmentMessage::Ack(ack))) if ack.is_done => return,
+                    Ok(Ok(AttachmentMessage::Ack(ack))) => {
+                        acknowledged = ack.received.clamp(acknowledged, next);
+                        timeout = GROWTH_INTERVAL;
+                    }
+                    Ok(_) => continue,
+                    Err(_) => return,
+                },
+                recv(requests) -> request => match request {
+                    Ok(answer) => waiting = Some(answer),
+                    Err(_) => requests = never(),
+                },
+                default(timeout) => {
+                    // A part was lost, or the RTT is longer than the timeout.
+                    if acknowledged < next {
+                        next = acknowledged;
+                        timeout = TIMEOUT_MAX.min(timeout * 2);
+                    }
                 }
-                Ok(_) => continue,
-                // A part was lost, or the RTT is longer than the timeout.
-                Err(RecvTimeoutError::Timeout) if acknowledged < next => {
-                    next = acknowledged;
-                    timeout = TIMEOUT_MAX.min(timeout * 2);
-                }
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return,
             }
             while next < acknowledged + GROWTH_WINDOW_BYTES {
                 let length = read(&mut buffer, next);
@@ -153,6 +168,12 @@ impl Mailbox {
                     break;
                 }
             }
+            if acknowledged == next
+                && let Some(answer) = waiting.take()
+            {
+                // The thread that has asked may have stopped waiting.
+                answer.send(()).unwrap_or_default();
+            }
         }
     }
 
@@ -166,7 +187,8 @@ impl Mailbox {
             let known = received.checked_sub(part.offset).and_then(|known| usize::try_from(known).ok());
             if let Some(new) = known.and_then(|known| part.bytes.get(known..)) {
                 if received + new.len() as u64 > bytes_max || write(new, received).is_err() {
-                    return;
+                    // The peer may be waiting for an answer, and would otherwise get it only for a repeated part.
+                    return self.acknowledge(received, Some(""));
                 }
                 received += new.len() as u64;
             }
@@ -277,7 +299,7 @@ mod tests {
             if copy.len() < data.len() { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
         };
         std::thread::scope(|scope| {
-            scope.spawn(move || sender.send_growing(read));
+            scope.spawn(move || sender.send_growing(read, never()));
             scope.spawn(move || receiver.receive_growing(write, u64::MAX));
         });
         assert_eq!(*copy.lock().unwrap(), data);

@@ -3,24 +3,42 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
+use std::sync::mpsc;
 use std::thread::JoinHandle;
 
+use crossbeam_channel::{Sender, unbounded};
 use dwcp_abi::wire::REPORT_BYTES_MAX;
 use dwcp_engine::JobKey;
-use dwcp_fstree::SentFiles;
+use dwcp_fstree::{SentFiles, SourceRemover};
 
 use super::mailbox::Mailbox;
 use crate::shared::SharedState;
 
 /// Starts the receiver's thread, which sends what is added to `report` from now on.
-pub(super) fn send(job: JobKey, report: io::Result<File>, mailbox: Mailbox) {
+pub(super) fn send(job: JobKey, report: io::Result<File>, mailbox: Mailbox) -> Box<dyn SourceRemover> {
+    // The thread takes each request at once, or has ended.
+    let (requester, requests) = unbounded();
     let started = report.and_then(|report| {
         let start = report.metadata()?.len();
         let read = move |buffer: &mut [u8], offset: u64| report.read_at(buffer, start + offset).unwrap_or(0);
-        spawn(job, move || mailbox.send_growing(read))
+        spawn(job, move || mailbox.send_growing(read, requests))
     });
     if let Err(error) = started {
         tracing::debug!(%error, "{UNAVAILABLE}");
+    }
+    Box::new(Requester(requester))
+}
+
+/// Passes the requests of the job's thread to the thread that sends the receipts.
+#[derive(Debug)]
+struct Requester(Sender<mpsc::Sender<()>>);
+
+impl SourceRemover for Requester {
+    fn request_removal(&self) -> mpsc::Receiver<()> {
+        let (answer, removed) = mpsc::channel();
+        // If the thread has ended, the request is dropped, which closes its channel.
+        drop(self.0.send(answer));
+        removed
     }
 }
 

@@ -58,6 +58,7 @@ pub use receive::reuse::index::{is_similar_size, name_pattern};
 pub use receive::reuse::lookup::OtherFiles;
 pub use receive::write::entry_bytes::SharedPack;
 pub use receive::write::large_files::{IncomingFile, OpenPartial, OpenedObject, Opening};
+pub use receive::write::source_space::SourceRemover;
 pub use receive::write::staged::BYTES_PER_FLUSH_MAX;
 pub use receive::write::stream_file::{StreamFile, StreamOptions};
 pub use source::reread::{READS_MAX, Reread};

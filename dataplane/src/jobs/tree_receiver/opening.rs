@@ -117,7 +117,7 @@ pub(super) fn open(
     if let Some((report, mailbox)) = report.as_ref().zip(tree.sync.receipts)
         && !node.lacks(job.peer, FEATURE_CHANGING_FILES)
     {
-        receipts::send(job, report.reader(), mailbox);
+        resources.source_remover = Some(receipts::send(job, report.reader(), mailbox));
     }
     let receiver = Receiver::open(root, plan, Resources { report: report_file, ..resources })?;
     watch_pin.iter().try_for_each(WatchPin::confirm)?;

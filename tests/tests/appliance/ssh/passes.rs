@@ -86,15 +86,28 @@ fn a_move_keeps_the_files_that_decide_about_others() {
 fn a_move_within_a_full_disk_finishes_with_any_selection() {
     // With the limit, the first sources are removed before the disk is full.
     let slow = "-a --bwlimit=1500";
-    for options in
-        ["-a --ignore-existing", "-r", "-ru", "-ac", "-am", "-a --del", "-t --files-from=list", slow]
-    {
+    let selections = ["-a --ignore-existing", "-r", "-ru", "-ac", "-am", "-t --files-from=list", slow];
+    // With `-L`, no source is removed before the end of an attempt, so the move needs passes.
+    let with_passes = selections.map(|options| format!("{options} -L"));
+    for options in selections.into_iter().chain(["-a --del"]).chain(with_passes.iter().map(String::as_str)) {
         on_each_route(&format!(
             "fill s/sub; ls s/sub | sed s,^,sub/, > list; cp -a s m/from
             rsync {options} --stats --remove-source-files ${{from}}m/from/ ${{to}}m/to > stats
             diff -r s m/to; rmdir m/from/sub m/from; grep 'Total file size: 4,194,304' stats"
         ));
     }
+}
+
+/// Each further attempt would scan all remaining sources again.
+#[test]
+fn a_move_within_a_full_disk_takes_one_attempt() {
+    on_each_route(
+        r#"for options in -a '-a --in-order'; do for size in 8K 256K; do
+            fill s/sub $size; head -c 1M /dev/urandom | split -b 16K - s/; cp -a s m/from
+            dwcp sync $options --json --remove-source-files ${from}m/from/ ${to}m/to | tr -d ' \n' > result
+            diff -r s m/to; rmdir m/from/sub m/from; grep '"attempt":1,' result; rm -r s/* m/to
+        done; done"#,
+    );
 }
 
 #[test]

@@ -9,6 +9,7 @@ use dwcp_abi::wire::{ErrorCode, REPORT_BYTES_MAX, ReportArrival, ReportRecord};
 
 use super::context::Context;
 use super::receiver::Receiver;
+use super::write::writer::Writer;
 use crate::error::{EntryError, Failures, TreeError};
 use crate::report::Report;
 use crate::spill::{Spill, SpillMap, path_key};
@@ -22,6 +23,8 @@ pub(crate) struct Receipts {
     /// The files whose content was not sent. Their names prove nothing before their digests are in the report.
     unproven: SpillMap<1>,
     not_before: Option<Instant>,
+    /// An entry was placed since the receiver last waited for the removal of sources.
+    has_news: bool,
 }
 
 impl Receipts {
@@ -41,6 +44,16 @@ impl Receipts {
         self.attempt.is_some()
     }
 
+    /// Whether the sender may have more to remove than at the latest [`Receipts::note_awaited`].
+    pub(super) const fn has_news(&self) -> bool {
+        self.has_news
+    }
+
+    /// Notes that the receiver waits for the removal of all sources that it has confirmed.
+    pub(super) const fn note_awaited(&mut self) {
+        self.has_news = false;
+    }
+
     /// Confirms nothing more in this attempt.
     pub(super) fn stop(&mut self) {
         *self = Self::default();
@@ -50,6 +63,7 @@ impl Receipts {
     pub(crate) fn note_placed(&mut self, path: &[u8]) {
         if self.are_issued() {
             self.placed.push(&[path]);
+            self.has_news = true;
         }
     }
 
@@ -88,22 +102,28 @@ impl Receiver {
         let Self { cx, decider, writer, .. } = self;
         let started = Instant::now();
         decider.unsent.report_settled(cx);
-        withhold_incomplete(cx);
-        match cx.tree.flush().and_then(|()| cx.tree.flush_unreadable()) {
-            Ok(true) => report_arrivals(cx),
-            // The end of the job reports this.
-            Ok(false) => cx.ledger.receipts.stop(),
-            Err(error) => {
-                cx.ledger.receipts.stop();
-                writer.placer.tally.discard_staged();
-                writer.staged.discard(&cx.names);
-                return Err(error);
-            }
-        }
+        checkpoint(cx, writer)?;
         let pause = INTERVAL.max(started.elapsed() * PAUSE_FACTOR);
         cx.ledger.receipts.not_before.iter_mut().for_each(|due| *due = Instant::now() + pause);
         Ok(())
     }
+}
+
+/// Flushes the destination, and reports the entries that have been noted. See [`Receiver::confirm_arrivals`].
+pub(super) fn checkpoint(cx: &mut Context, writer: &mut Writer) -> Result<(), TreeError> {
+    withhold_incomplete(cx);
+    match cx.tree.flush().and_then(|()| cx.tree.flush_unreadable()) {
+        Ok(true) => report_arrivals(cx),
+        // The end of the job reports this.
+        Ok(false) => cx.ledger.receipts.stop(),
+        Err(error) => {
+            cx.ledger.receipts.stop();
+            writer.placer.tally.discard_staged();
+            writer.staged.discard(&cx.names);
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 /// Keeps the sources of the files that lack requested metadata, which would be lost with them.

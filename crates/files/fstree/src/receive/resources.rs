@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use super::deletion::backups::BackupDir;
+use super::write::source_space::SourceRemover;
 use crate::destination::target::Root;
 use crate::metadata::capabilities::Capability;
 use crate::metadata::may_chown;
@@ -45,6 +46,8 @@ pub struct Resources {
     pub temp_dir: Option<Root>,
     /// The report is appended to this file.
     pub report: Option<File>,
+    /// Lets a move wait for the removal of its sources if the disk is full.
+    pub source_remover: Option<Box<dyn SourceRemover>>,
     /// The number of this attempt, for the report's records.
     pub attempt: u32,
     /// Carries the change counts to the next attempt. `--max-delete` adds a file with [`crate::DELETIONS_EXTENSION`], and a

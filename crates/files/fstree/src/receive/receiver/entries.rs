@@ -19,6 +19,9 @@ impl Receiver {
         if self.cx.plan.reuse.moves_and_copies && self.writer.reuse.note_first_copy(entry) {
             self.publish_now(unpacked)?;
         }
+        if matches!(admission, Admission::Admitted(_)) {
+            self.reserve_space(entry, unpacked)?;
+        }
         let staged_before = self.writer.staged.count;
         if unpacked.is_duplicate && entry.header.kind == EntryKind::Object {
             // The object is decided again, so it must not also count as postponed.
@@ -121,6 +124,29 @@ impl Receiver {
             self.publish_now(unpacked)?;
         }
         Ok(())
+    }
+
+    /// Lets a move free the space for an entry that would not fit.
+    fn reserve_space(&mut self, entry: &Entry<'_>, unpacked: &mut Unpacked) -> Result<(), TreeError> {
+        let size = match entry.header.kind {
+            EntryKind::InlineFile | EntryKind::Patched | EntryKind::Object => entry.header.size,
+            EntryKind::Directory | EntryKind::Symlink | EntryKind::Special => 0,
+            EntryKind::Offered
+            | EntryKind::DirectoryFinal
+            | EntryKind::HardLink
+            | EntryKind::Failed
+            | EntryKind::StreamEnd => return Ok(()),
+        };
+        if self.writer.source_space.reserve(size) {
+            return Ok(());
+        }
+        // Beside other open objects, one that does not fit is postponed, and comes here again when they are complete.
+        let may_be_postponed = self.cx.plan.space.postpones_objects && self.writer.objects.count() > 0;
+        if entry.header.kind == EntryKind::Object && may_be_postponed {
+            return Ok(());
+        }
+        self.publish_now(unpacked)?;
+        self.writer.make_room(&mut self.cx, size)
     }
 
     fn publish_now(&mut self, unpacked: &mut Unpacked) -> Result<(), TreeError> {

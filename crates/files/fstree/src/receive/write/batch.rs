@@ -167,6 +167,11 @@ impl Batch {
         Window::map_each(Operation::Name, directories, |files| &files[0].directory.window, place_all);
     }
 
+    /// Whether [`Batch::run`] has flushed the file systems without an error.
+    pub(super) const fn is_flushed(&self) -> bool {
+        self.failure.is_none()
+    }
+
     fn flush(&mut self) {
         let mut one_by_one = Vec::new();
         for staged in &mut self.files {

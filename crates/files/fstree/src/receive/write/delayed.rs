@@ -59,8 +59,15 @@ impl Writer {
             self.publish_due(cx)?;
             self.placer.waiting.forget(path);
             self.placer.rename_one(cx, path, &temporary)
+        } else if let Some(record) = held {
+            let size = record.len() as u64;
+            if !self.source_space.reserve(size) {
+                self.publish_due(cx)?;
+                self.make_room(cx, size).map_err(|error| Failure::new(error.into(), b"", None))?;
+            }
+            self.write_held(cx, path, &record)
         } else {
-            held.map_or(Ok(()), |record| self.write_held(cx, path, &record))
+            Ok(())
         };
         if let Err(entry_error) = result {
             cx.ledger.fail_at_end(entry_error.of(path, None));
@@ -106,6 +113,10 @@ impl Writer {
         let mut failures = Vec::new();
         let flushed = due.publish(&mut self.placer.replacing(cx), &mut failures);
         failures.into_iter().for_each(|failure| cx.ledger.fail_at_end(failure));
+        if flushed.is_err() {
+            // The kernel reports the error only once, so the flush of a later checkpoint would prove nothing.
+            cx.ledger.receipts.stop();
+        }
         flushed.map_err(|errno| EntryError::system(errno, "flush to disk", b"destination").of(b"", None))?;
         due.losses.fatal.take().map_or(Ok(()), |failure| Err(Box::new(failure)))
     }

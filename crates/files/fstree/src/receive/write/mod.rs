@@ -23,6 +23,7 @@ pub(crate) mod rename_into_place;
 pub(crate) mod replace;
 pub(crate) mod room;
 pub(crate) mod root_metadata;
+pub(crate) mod source_space;
 pub(crate) mod special;
 pub(crate) mod staged;
 pub(crate) mod stream_file;

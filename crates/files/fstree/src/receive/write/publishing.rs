@@ -53,6 +53,7 @@ impl Writer {
         cx.ledger.note_no_space(&failures);
         if let Err(errno) = concluded {
             // The kernel reports an error only once, and it may concern a file of the later batch.
+            cx.ledger.receipts.stop();
             self.placer.tally.discard_staged();
             self.staged.discard(&cx.names);
             return Err(error(stop(EntryError::system(errno, "flush to disk", b"destination")), b"", None));
@@ -82,7 +83,8 @@ impl Writer {
         flushed.map_err(|errno| {
             self.placer.tally.discard_staged();
             // The kernel reports the error only once. A later flush would succeed and publish files that are not on
-            // disk.
+            // disk, or confirm them to the sender of a move.
+            cx.ledger.receipts.stop();
             self.staged.discard(&cx.names);
             error(stop(EntryError::system(errno, "flush to disk", b"destination")), b"", None)
         })?;

@@ -69,7 +69,7 @@ pub(crate) struct JobSettings<'a> {
 #[derive(Debug)]
 struct Running {
     paths: HashSet<u32>,
-    /// Set if no thread could be started, and the job's thread has done the work.
+    /// Set if the job's thread has waited for the work, or has done it because no thread could be started.
     finished: Option<Batch>,
 }
 
@@ -194,6 +194,16 @@ impl Staged {
         // The next batch is probably as large, and growing the set would hash each path again.
         let next_paths = HashSet::with_capacity(self.paths.len());
         self.running = Some(Running { paths: replace(&mut self.paths, next_paths), finished });
+    }
+
+    /// Waits until the batch that [`Staged::start`] has handed over is flushed, but does not conclude it. Returns false
+    /// if that flush has failed.
+    pub(super) fn await_flush(&mut self) -> bool {
+        let Some(running) = &mut self.running else { return true };
+        if running.finished.is_none() {
+            running.finished = self.publisher.as_mut().map(Publisher::wait);
+        }
+        running.finished.as_ref().is_some_and(Batch::is_flushed)
     }
 
     fn wait_for_started(&mut self) -> Option<Batch> {

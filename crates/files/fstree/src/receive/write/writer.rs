@@ -14,6 +14,7 @@ use super::large_files::{Objects, OpenedObject, Opening};
 use super::linked_updates::LinkedUpdates;
 use super::name_order::Progress;
 use super::root_metadata::handle_root_entry;
+use super::source_space::SourceSpace;
 use super::staged::Staged;
 use super::write_entry::{EntryOutcome, Store};
 use crate::destination::dir_cache::MkdirPolicy;
@@ -45,6 +46,7 @@ pub(crate) struct Writer {
     pub(super) superseded: HashMap<Vec<u8>, u64>,
     pub(super) held_writes: HeldWrites,
     pub(in crate::receive) postponed: Postponed,
+    pub(in crate::receive) source_space: SourceSpace,
     /// Finds missing files under other names.
     pub(in crate::receive) reuse: Reuse,
     /// Present until the job has noted that it resends unchanged files.
@@ -61,6 +63,7 @@ impl Writer {
         search: Option<SearchPlan>,
         resources: &mut Resources,
     ) -> Result<Self, TreeError> {
+        let awaits_removals = cx.plan.space.frees_when_full && cx.ledger.receipts.are_issued();
         let mut writer = Self {
             staged: Staged::default(),
             objects: Objects::new(&cx.plan, resources.limits, resources.abandoned_before),
@@ -69,6 +72,7 @@ impl Writer {
             superseded: HashMap::new(),
             held_writes: HeldWrites::default(),
             postponed: Postponed::default(),
+            source_space: SourceSpace::new(resources.source_remover.take_if(|_| awaits_removals)),
             reuse: Reuse::new(search, &cx.tree.destination),
             resent: cx.plan.report.resent_files.then(ResentFiles::start).flatten(),
             links: Links::new(LINKS_MEMORY_MAX),
