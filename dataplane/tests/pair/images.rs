@@ -4,7 +4,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::{Access, Counts, Outcome, PauseJob};
-use dwcp_abi::wire::TreeOptions;
+use dwcp_abi::wire::{SEGMENT_BYTES, TreeOptions};
 use dwcp_baselines::COMPARED_BYTES_MIN;
 use dwcp_fstree::holes;
 use dwcp_testkit::data::random_bytes;
@@ -137,6 +137,37 @@ fn only_changed_pages_are_sent_and_moved_data_is_found() {
     fs::write(&source, &new).unwrap();
     let wire = fixture.send();
     assert!(wire < 300_000, "{wire}");
+}
+
+/// The signature of this file would have 160 kB.
+#[test]
+fn an_appended_log_needs_no_signature() {
+    let mut fixture = Fixture::new(CLEAR, Access::ReadWrite);
+    let log = random_bytes(21 << 20, 1);
+    let segment = SEGMENT_BYTES as usize;
+    // The old version ends within a page, within the first page of a segment, and at the end of a segment.
+    for old_size in [(20 << 20) + 100_001, (20 << 20) + 7, 20 << 20] {
+        for added in [1, 10_000, 3 * segment] {
+            fs::write(fixture.arrived(), &log[..old_size]).unwrap();
+            fs::write(fixture.source(), &log[..old_size + added]).unwrap();
+            let before = fixture.proxy.bytes();
+            let sent = fixture.send();
+            let both_ways = fixture.proxy.bytes() - before;
+            assert!(sent < (added + 3 * PAGE) as u64, "{old_size} + {added}: {sent}");
+            assert!(both_ways < added as u64 + 80_000, "{old_size} + {added}: {both_ways}");
+        }
+    }
+}
+
+/// The receiver pads the end of its file with zeros before it sums the pages.
+#[test]
+fn appended_zeros_are_not_copied_from_beyond_the_old_version() {
+    let mut fixture = Fixture::new(CLEAR, Access::ReadWrite);
+    let old = random_bytes((17 << 20) + 50_001, 1);
+    fs::write(fixture.arrived(), &old).unwrap();
+    fs::write(fixture.source(), [old, vec![0; 5 * PAGE], vec![1; 9]].concat()).unwrap();
+    let wire = fixture.send();
+    assert!(wire < 3 * PAGE as u64, "{wire}");
 }
 
 #[test]

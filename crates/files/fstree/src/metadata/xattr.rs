@@ -474,6 +474,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn names_and_values_beyond_the_usual_size_are_read_in_full() {
+        let stored = |length: usize| {
+            move |buffer: &mut [u8]| {
+                buffer.get_mut(..length).map(|part| part.fill(7)).map(|()| length).ok_or(Errno::ERANGE)
+            }
+        };
+        for length in [0, USUAL_BYTES_MAX, USUAL_BYTES_MAX + 1, 4000] {
+            assert_eq!(read_up_to(4000, stored(length)), Ok(vec![7; length]));
+        }
+        assert_eq!(read_up_to(4000, stored(4001)), Err(Errno::ERANGE));
+    }
+
+    #[test]
     fn each_kind_selects_only_its_own_names() {
         let ordinary = Kinds { users: true, acls: true, ..Kinds::default() };
         for name in ["security.capability", "trusted.overlay.opaque"] {

@@ -1,7 +1,8 @@
 //! Jobs with many files: batches that are published in the background, files without a temporary name, identical files
 //! that stay, and objects that are flushed together.
 use crate::support::{Setup, handle, inline, link, names, object, pack, receiver, receiver_with};
-use dwcp_abi::wire::ErrorCode;
+use crate::sync_support::{QUICK_CHECK, Space};
+use dwcp_abi::wire::{ErrorCode, SyncFlag};
 use dwcp_fstree::{Opening, Receiver};
 use dwcp_testkit::fuse::{Mock, Quirks};
 use nix::errno::Errno;
@@ -117,6 +118,43 @@ fn a_late_write_error_in_the_background_fails_only_its_file() {
     assert_eq!(receiver.finish().unwrap().failed, 1);
     assert_eq!(names(&to), ["good"]);
     mock.assert_durable();
+}
+
+#[test]
+fn files_that_are_written_in_place_are_flushed_at_the_same_time_and_fail_separately() {
+    let space = Space::new();
+    let to = space.path("to");
+    let Some(mock) = Mock::mount(&to, Quirks { fsync_error: Some(Errno::EIO), ..Quirks::default() }) else {
+        return;
+    };
+    ["a", "b", "c"].into_iter().for_each(|name| fs::write(to.join(name), "old").unwrap());
+    let mut receiver = space.receiver("to", QUICK_CHECK, &[SyncFlag::Inplace]);
+    mock.hold_fsyncs_until(3);
+    let unpacked =
+        receiver.stage(&pack(&[inline(b"a", b"1"), inline(b"b", b"!"), inline(b"c", b"3")])).unwrap();
+    assert_eq!(mock.concurrent_fsyncs(), 3);
+    assert_eq!(unpacked.failures.iter().map(|failure| &failure.path[..]).collect::<Vec<_>>(), [b"b"]);
+    assert_eq!((unpacked.entries, unpacked.lost), (2, 1));
+    assert_eq!(receiver.finish().unwrap().failed, 1);
+    assert_eq!([space.read("to/a"), space.read("to/c")], ["1", "3"]);
+    let mtime = |name| fs::metadata(to.join(name)).unwrap().mtime();
+    assert_ne!(mtime("b"), mtime("a"), "the next run must not take the failed file for unchanged");
+}
+
+#[test]
+fn appended_bytes_that_cannot_be_flushed_are_removed() {
+    let space = Space::new();
+    let to = space.path("to");
+    let Some(_mock) = Mock::mount(&to, Quirks { fsync_error: Some(Errno::EIO), ..Quirks::default() }) else {
+        return;
+    };
+    fs::write(to.join("log"), "old").unwrap();
+    let mut receiver = space.receiver("to", QUICK_CHECK, &[SyncFlag::Append, SyncFlag::Inplace]);
+    assert_eq!(receiver.stage(&pack(&[object(1, b"log", 6)])).unwrap().failures, []);
+    receiver.appender(1).unwrap().write(b"!..", 3).unwrap();
+    receiver.flush_objects(&[1]);
+    assert_eq!(receiver.commit(1).map_err(|error| error.code()), Err(ErrorCode::Io));
+    assert_eq!(space.read("to/log"), "old");
 }
 
 #[test]

@@ -108,6 +108,57 @@ fn files_whose_signatures_do_not_fit_are_offered_again() {
     assert_arrived(&from, &arrived);
 }
 
+/// Gives the destination `count` files with an old mtime, and the source the same files. Those for which `is_edited`
+/// holds get other content of the same size.
+fn write_touched(from: &Path, arrived: &Path, count: u32, is_edited: impl Fn(u32) -> bool) {
+    for number in 0..count {
+        let mut content = text(10_000 + number as usize, number * 1000);
+        write_dated(&arrived.join(number.to_string()), &content);
+        content[5000] ^= u8::from(is_edited(number));
+        fs::write(from.join(number.to_string()), &content).unwrap();
+    }
+}
+
+#[test]
+fn touched_files_stay_and_edited_ones_among_them_are_patched() {
+    let (space, from, to, arrived) = directories();
+    write_touched(&from, &arrived, 600, |number| number % 50 == 0);
+    // This name is in a snapshot, which must keep its mtime.
+    let snapshot = space.path().join("snapshot");
+    fs::create_dir(&snapshot).unwrap();
+    let linked = || (1..600).step_by(50).map(|number| number.to_string());
+    linked().for_each(|name| fs::hard_link(arrived.join(&name), snapshot.join(&name)).unwrap());
+    let [_, whole, patched] = send(&from, &to, with_patches()).unwrap();
+    // The first reply has room for the signatures of about 85 files.
+    assert!(whole == 0 && (24..130).contains(&patched), "{whole} {patched}");
+    assert_arrived(&from, &arrived);
+    let modified = |path: PathBuf| fs::metadata(path).unwrap().modified().unwrap();
+    for name in (0..600).map(|number| number.to_string()) {
+        assert_eq!(modified(from.join(&name)), modified(arrived.join(&name)), "{name}");
+    }
+    assert!(linked().all(|name| fs::metadata(snapshot.join(name)).unwrap().mtime() == 1_000_000_000));
+}
+
+/// The files of the first reply suggest that the others need no signatures either.
+#[test]
+fn files_are_still_patched_if_the_guess_that_they_were_only_touched_is_wrong() {
+    let (_space, from, to, arrived) = directories();
+    write_touched(&from, &arrived, 600, |_| false);
+    let mut space = vec![0; 512 << 10];
+    let length = scanner(&from).fill(&mut space).length;
+    let offers =
+        entries(&space[..length]).into_iter().filter(|entry| entry.header.kind == EntryKind::Offered);
+    for offer in offers.skip(100) {
+        let name = std::str::from_utf8(offer.name).unwrap().strip_prefix("from/").unwrap();
+        let mut content = fs::read(from.join(name)).unwrap();
+        content[7] ^= 1;
+        fs::write(from.join(name), content).unwrap();
+    }
+    let [offered, whole, patched] = send(&from, &to, with_patches()).unwrap();
+    assert!(offered > 1200 && whole == 0 && patched >= 500, "{offered} {whole} {patched}");
+    assert_arrived(&from, &arrived);
+}
+
 /// Writes a file with the mtime of the hand-made headers.
 fn write_dated(path: &Path, content: &[u8]) {
     fs::write(path, content).unwrap();

@@ -305,6 +305,8 @@ impl Writer {
     pub(crate) fn commit_in_place(&mut self, cx: &mut Context, object: u64) -> Option<Result<(), TreeError>> {
         let open = self.in_place.0.remove(&object)?;
         if let Err(errno) = open.complete(cx) {
+            // After a failed flush, the disk may lack the appended bytes, and the next run would build on them.
+            open.appender.iter().for_each(|appender| appender.roll_back());
             cx.ledger.totals.failed += 1;
             cx.ledger.errors += 1;
             return Some(Err(error(EntryError::system(errno, WRITE, &open.path), &open.path, Some(object))));

@@ -451,3 +451,6 @@ const SPARSE_SEARCH_DIVISOR: u64 = 64;
 const APPENDED_DIVISOR: u64 = 8;
 /// The signature of a larger baseline has chunks of more than half a page, so it says little about a changed page.
 const REFINED_BYTES_MAX: u64 = 64 << 20;
+
+#[cfg(test)]
+mod tests;
