@@ -60,7 +60,8 @@ impl Writer {
             self.placer.waiting.forget(path);
             self.placer.rename_one(cx, path, &temporary)
         } else if let Some(record) = held {
-            let size = record.len() as u64;
+            // A damaged record is reported when it is written.
+            let size = Entry::decode(&record).map_or(0, |entry| entry.header.size);
             if !self.source_space.reserve(size) {
                 self.publish_due(cx)?;
                 self.make_room(cx, size).map_err(|error| Failure::new(error.into(), b"", None))?;

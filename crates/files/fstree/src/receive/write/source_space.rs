@@ -50,9 +50,9 @@ impl SourceSpace {
         rest.is_some()
     }
 
-    /// Waits until the sender has removed the confirmed sources, or until `wanted` bytes are free. The entry itself needs
-    /// only `needed` bytes of them.
-    fn await_removal(&mut self, root: &Directory, wanted: u64, needed: u64) {
+    /// Waits until the sender has removed the confirmed sources, or until `wanted` bytes are free. The entry itself has
+    /// only `size` bytes of content.
+    fn await_removal(&mut self, root: &Directory, wanted: u64, size: u64) {
         let Some(remover) = &self.remover else { return };
         let free_before = free_bytes(root);
         let removed = remover.request_removal();
@@ -70,7 +70,7 @@ impl SourceSpace {
         }
         // A source keeps its blocks until the sender has closed it, and some file systems free them in the background.
         let answered = Instant::now();
-        while free_bytes(root) < needed && answered.elapsed() < RELEASE_DELAY_MAX {
+        while free_bytes(root) < size && answered.elapsed() < RELEASE_DELAY_MAX {
             std::thread::sleep(POLL_INTERVAL);
         }
         // The sources may be on another disk, or root may be writing into the reserved blocks. A flush and a round trip
@@ -78,7 +78,7 @@ impl SourceSpace {
         let free = free_bytes(root);
         if free > free_before {
             self.fruitless_waits = 0;
-        } else if free < needed {
+        } else if free < size.saturating_add(BLOCK_BYTES) {
             self.fruitless_waits += 1;
         }
         if self.fruitless_waits == FRUITLESS_WAITS_MAX {
@@ -101,7 +101,7 @@ impl Writer {
         if free_bytes(&root) < wanted && cx.ledger.receipts.has_news() && self.staged.await_flush() {
             receipts::checkpoint(cx, self)?;
             cx.ledger.receipts.note_awaited();
-            self.source_space.await_removal(&root, wanted, needed);
+            self.source_space.await_removal(&root, wanted, size);
         }
         self.source_space.headroom = free_bytes(&root).saturating_sub(wanted);
         Ok(())
