@@ -5,7 +5,6 @@ pub(crate) mod dir_cache;
 pub(crate) mod files;
 pub(crate) mod filesystems;
 pub(crate) mod folding;
-pub(crate) mod fuse_daemons;
 pub(crate) mod kept_links;
 mod listed_names;
 pub(crate) mod listing;

@@ -3,11 +3,11 @@
 //! temporary file. A probe runs only when its result is needed, and its result is cached for one attempt of a job.
 use super::dir_cache::Directory;
 use super::files::{Access, create_exclusive, remove};
-use super::fuse_daemons::{Backend, backend};
 use super::unnamed::LinkMethod;
 use crate::metadata::{is_refusal, mode};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
 use crate::storage::durable::SYNCFS_TYPES;
+use crate::storage::fuse_daemons::{Backend, backend};
 use crate::timestamps::{ATIME, SECOND_NS};
 use dwcp_abi::wire::EntryHeader;
 use nix::errno::Errno;

@@ -17,6 +17,7 @@ mod file_content;
 pub(crate) mod file_system;
 pub(crate) mod flusher;
 pub(crate) mod free_space;
+pub(crate) mod fuse_daemons;
 pub(crate) mod medium;
 pub(crate) mod memory;
 pub(crate) mod mount_point;

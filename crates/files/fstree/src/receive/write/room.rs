@@ -3,7 +3,7 @@
 use nix::sys::statvfs::fstatvfs;
 
 use crate::destination::dir_cache::Directory;
-use crate::destination::fuse_daemons::Backend;
+use crate::storage::fuse_daemons::Backend;
 use crate::volume_index::VolumeIndex;
 
 /// The latest measurement of the free space.
