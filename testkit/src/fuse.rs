@@ -1,6 +1,9 @@
 //! An in-memory FUSE file system with the restrictions and faults of network and object-store mounts. It speaks the few
 //! requests that a receiver causes (include/uapi/linux/fuse.h, protocol 7.31) and answers all others with `ENOSYS`.
+mod downloads;
 mod network;
+
+pub use downloads::Downloaded;
 
 use crate::{Need, require};
 use nix::errno::Errno;
@@ -203,6 +206,7 @@ struct State {
     /// The number of requests by opcode.
     requests: BTreeMap<u32, usize>,
     network: network::Network,
+    downloads: downloads::Downloads,
 }
 
 #[derive(Default)]
@@ -251,11 +255,14 @@ impl State {
             CREATE => {
                 return Ok([self.create(node, name(&body[16..]), S_IFREG | u32_at(body, 4)), opened].concat());
             }
-            OPEN | OPENDIR => return Ok(opened),
+            OPEN => return Ok(u64s(&[self.downloads.open(), 0])),
+            OPENDIR => return Ok(opened),
             READ => {
                 let (content, offset) = (&self.nodes[node].content, u64_at(body, 8) as usize);
                 let rest = content.get(offset..).unwrap_or_default();
-                return Ok(rest[..rest.len().min(u32_at(body, 16) as usize)].to_vec());
+                let bytes = &rest[..rest.len().min(u32_at(body, 16) as usize)];
+                self.downloads.record_read(u64_at(body, 0), offset..offset + bytes.len());
+                return Ok(bytes.to_vec());
             }
             WRITE => return self.write(node, u64_at(body, 8) as usize, &body[40..]),
             READDIR => return Ok(self.list(node, u64_at(body, 8) as usize, u32_at(body, 16) as usize)),

@@ -11,6 +11,8 @@ use crate::tree::{ChunkPosition, Content, DigestKind, Medium, Target, WriteError
 pub(crate) struct OpenFile {
     role: Role,
     pub(crate) medium: Medium,
+    /// It is a source on an object store, whose reads wait for each other.
+    pub(crate) is_read_in_order: bool,
     /// `st_dev`: files of one file system stall together.
     pub(crate) device: u64,
     pub(crate) digest_kind: DigestKind,
@@ -29,6 +31,7 @@ impl OpenFile {
         content.keep_pages();
         Self {
             medium: content.medium(),
+            is_read_in_order: content.is_on_object_store(),
             device: content.stamp().device,
             role: Role::Source(content),
             digest_kind,
@@ -39,6 +42,7 @@ impl OpenFile {
     pub(crate) fn of_target(target: Target, digest_kind: DigestKind) -> Self {
         Self {
             medium: target.medium(),
+            is_read_in_order: false,
             device: target.device(),
             role: Role::Target(target),
             digest_kind,

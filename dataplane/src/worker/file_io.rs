@@ -64,8 +64,8 @@ struct CachedFile {
     ring: Option<Handle>,
     /// The same for direct reads.
     direct_ring: Option<Handle>,
-    /// The I/O thread that got the last write.
-    writer: Option<ThreadId>,
+    /// The I/O thread that got the last write, or the last read of a file that is read in order.
+    thread: Option<ThreadId>,
     in_flight: u32,
     used: Instant,
 }
@@ -124,8 +124,14 @@ impl FileIo {
         } else if file.medium == Medium::Memory {
             let result = file.read(cx.proactor.bytes_mut(span), offset);
             self.on_read(cx, task, result);
+        } else if file.is_read_in_order
+            && let Some(cached) = self.cached.get_mut(&id)
+        {
+            // One thread keeps the file's reads in order, and leaves the other threads to other files.
+            let preferred = if cached.in_flight > 1 { cached.thread } else { None };
+            cached.thread = Some(request.read_on_thread(cx, file, preferred));
         } else {
-            request.read_on_thread(cx, file);
+            request.read_on_thread(cx, file, None);
         }
     }
 
@@ -137,7 +143,8 @@ impl FileIo {
         {
             // The device needs a coarser alignment, so the reader must use the page cache.
             if is_direct && result == Err(Errno::EINVAL) {
-                return request.read_on_thread(cx, Arc::clone(file));
+                request.read_on_thread(cx, Arc::clone(file), None);
+                return;
             }
             let count = result.unwrap_or(0) as usize;
             content.record_read(request.file_offset(), count, started, cx.now);
@@ -193,8 +200,8 @@ impl FileIo {
         let write =
             Operation::Write(Write { task, file, position, bytes: data.map(|data| cx.proactor.share(data)) });
         if let Some(cached) = self.cached.get_mut(&id) {
-            let preferred = if cached.in_flight > 1 { cached.writer } else { None };
-            cached.writer = Some(cx.io_threads.submit(write, preferred, cx.now));
+            let preferred = if cached.in_flight > 1 { cached.thread } else { None };
+            cached.thread = Some(cx.io_threads.submit(write, preferred, cx.now));
         }
     }
 
@@ -265,7 +272,7 @@ impl FileIo {
             file: Arc::clone(&file),
             ring: None,
             direct_ring: None,
-            writer: None,
+            thread: None,
             in_flight: 1,
             used: cx.now,
         };
@@ -309,10 +316,10 @@ impl ChunkRequest {
         split_id(self.file).1 + self.offset
     }
 
-    fn read_on_thread(&self, cx: &mut Context, file: Arc<OpenFile>) {
+    fn read_on_thread(&self, cx: &mut Context, file: Arc<OpenFile>, preferred: Option<ThreadId>) -> ThreadId {
         let bytes = cx.proactor.lend(self.data());
         let read = Operation::Read { task: self.task, file, offset: self.file_offset(), bytes };
-        cx.io_threads.submit(read, None, cx.now);
+        cx.io_threads.submit(read, preferred, cx.now)
     }
 
     const fn data(&self) -> Span {

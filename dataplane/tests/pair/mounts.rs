@@ -47,6 +47,24 @@ fn trees_and_streams_arrive_on_an_object_store_with_a_note_about_metadata() {
     mock.assert_durable();
 }
 
+#[test]
+fn a_source_on_an_object_store_is_read_in_order() {
+    const SIZES: [usize; 3] = [300_000, 3_000_001, 30_000_000];
+    let (directory, mut sender, receiver) = pair(Shape { workers: 2, ..CLEAR });
+    let mount = directory.path().join("bucket");
+    let Some(mock) = Mock::mount(&mount, Quirks { subtype: Some("rclone"), ..Quirks::default() }) else {
+        return;
+    };
+    tree(&mount.join("tree"), &SIZES);
+    sender.send(1, &[&mount.join("tree")], "data/");
+    sender.end_of(1).assert_done();
+    // The mock's ctime keeps changing, so a file may be read a second time. Its prefetch may also overtake its first read.
+    let downloaded = mock.take_downloads();
+    assert!(downloaded.count <= 4 * SIZES.len(), "{downloaded:?}");
+    assert!(downloaded.bytes <= 2 * SIZES.iter().sum::<usize>(), "{downloaded:?}");
+    assert_same(&mount.join("tree"), &receiver.export().join("tree"));
+}
+
 /// sshfs, for example, reports a failed write to the next `close` only, so no other thread may close the file first.
 #[test]
 fn an_error_that_only_the_first_close_reports_is_not_lost() {

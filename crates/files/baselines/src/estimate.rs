@@ -36,6 +36,10 @@ pub fn estimate_delta(file: &Content, against: &PreparedBaseline) -> DeltaEstima
     let Some(limits) = Limits::new(SAMPLE_BYTES, 1000).ok().filter(|_| length >= LENGTH_MIN) else {
         return DeltaEstimate::Most;
     };
+    if file.is_on_object_store() {
+        // Each sample would start a download. This answer is safe, because it keeps both the search and all lanes.
+        return DeltaEstimate::Some;
+    }
     let (mut encoder, mut cursor) = (Encoder::new(limits), SearchCursor::new(WINDOW_BYTES));
     let mut plain = vec![0; SAMPLE_BYTES as usize];
     let mut out = vec![0; 2 * SAMPLE_BYTES as usize];

@@ -15,6 +15,10 @@ pub(crate) struct Sample([Vec<u64>; SAMPLED_WINDOWS]);
 impl Sample {
     /// Samples the first `length` bytes of a file. A window that cannot be read has no chunks.
     pub(crate) fn of(file: &Content, length: u64) -> Self {
+        if file.is_on_object_store() {
+            // Each window would start a download.
+            return Self(std::array::from_fn(|_| Vec::new()));
+        }
         let window = (length / WINDOW_DIVISOR).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX).min(length);
         let step = (length - window) / (SAMPLED_WINDOWS as u64 - 1);
         let mut buffer = vec![0; window as usize];
@@ -92,9 +96,21 @@ const CHUNKS_PER_WINDOW: usize = 8;
 #[cfg(test)]
 mod tests {
     use dwcp_testkit::data::random_bytes;
+    use dwcp_testkit::fuse::{Mock, Quirks};
 
     use super::*;
     use crate::test_data::{file_with, in_memory};
+
+    #[test]
+    fn a_file_on_an_object_store_is_not_sampled() {
+        let directory = tempfile::tempdir().unwrap();
+        let quirks = Quirks { subtype: Some("s3fs"), ..Quirks::default() };
+        let Some(mock) = Mock::mount(&directory.path().join("bucket"), quirks) else { return };
+        let path = directory.path().join("bucket/file");
+        std::fs::write(&path, random_bytes(1 << 20, 1)).unwrap();
+        guessed_baseline(std::fs::File::open(path).unwrap().into()).unwrap();
+        assert_eq!(mock.take_downloads().bytes, 0);
+    }
 
     #[test]
     fn guess_is_accepted_only_for_related_content() {

@@ -205,7 +205,9 @@ impl SimilarityIndex for SentTo {
         if latest.is_some() && !is_moved {
             return SimilarFiles { previous_version: latest, like, parts: Vec::new() };
         }
-        let can_match = self.sent.lock().sketched(self.peer).next().is_some();
+        let has_sketches = self.sent.lock().sketched(self.peer).next().is_some();
+        // On an object store, each window would start a download.
+        let can_match = has_sketches && !file.is_on_object_store();
         // If a read fails, the worker that reads the chunks will report the error.
         let features =
             if can_match { read_windows(file, length).unwrap_or_default() } else { Features::default() };

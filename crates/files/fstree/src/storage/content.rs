@@ -127,6 +127,13 @@ impl Content {
         self.file().map_or(Medium::Other, |file| Medium::of(&file.fd))
     }
 
+    /// Whether each jump within the source starts a new download, so that it must not be sampled. [`Content::read_bulk`]
+    /// and [`Content::read_buffered`] read such a source in order. This call can block.
+    #[must_use]
+    pub fn is_on_object_store(&self) -> bool {
+        self.file().is_some_and(FileContent::is_on_object_store)
+    }
+
     const fn file(&self) -> Option<&FileContent> {
         match &self.backend {
             Backend::File(file) => Some(file),
@@ -153,8 +160,10 @@ impl Content {
     /// # Errors
     /// The read fails.
     pub fn read_buffered(&self, buffer: &mut [u8], offset: u64) -> Result<usize, Errno> {
-        self.prepare(offset, buffer.len());
-        self.read_at(buffer, offset)
+        match self.file() {
+            Some(file) => file.reader().read_buffered(buffer, offset),
+            None => self.read_at(buffer, offset),
+        }
     }
 
     /// Fills a buffer without readahead, and leaves the page cache as it was.

@@ -14,6 +14,7 @@ use dwcp_sys::fs::read_full;
 
 use super::drop_behind::DropBehind;
 use super::extents::{Extent, holes};
+use super::file_system::FileSystem;
 use super::provider::{Provider, data_extents};
 use super::uncached;
 use crate::window::{Operation, Window};
@@ -160,8 +161,9 @@ impl DigestKind {
     /// Reads and hashes a range of whole chunks. Returns false if the file ends first.
     fn add_data(self, digests: &mut SubtreeDigests, input: &Input<'_>, data: Extent) -> Result<bool, Errno> {
         let end = data.offset + data.length;
-        // A single span needs no window, and most files have only one.
-        let window = if data.length > SPAN_BYTES { Some(Window::of(input.device()?)) } else { None };
+        // A single span needs no window, and most files have only one. An object store must be read in order.
+        let is_concurrent = data.length > SPAN_BYTES && !input.is_on_object_store();
+        let window = if is_concurrent { Some(Window::of(input.device()?)) } else { None };
         let mut spans = (data.offset..end)
             .step_by(SPAN_BYTES as usize)
             .map(|start| start..end.min(start + SPAN_BYTES))
@@ -224,6 +226,13 @@ impl Input<'_> {
         match self.reader {
             Reader::Buffered(file, _) | Reader::Uncached(file) => Ok(fstat(file)?.st_dev),
             Reader::Provided(provider) => Ok(provider.stamp()?.device),
+        }
+    }
+
+    fn is_on_object_store(&self) -> bool {
+        match self.reader {
+            Reader::Buffered(file, _) | Reader::Uncached(file) => FileSystem::of(file).is_object_store(),
+            Reader::Provided(_) => false,
         }
     }
 

@@ -80,6 +80,10 @@ impl<F: AsFd> DropBehind<F> {
         self.shared.as_ref().is_some_and(|shared| shared.cold_slot(region).load(Ordering::Relaxed) == region)
     }
 
+    pub(super) fn is_on_object_store(&self) -> bool {
+        self.shared.as_ref().is_some_and(|shared| shared.system.is_object_store())
+    }
+
     pub(super) const fn file(&self) -> &F {
         &self.file
     }
@@ -103,6 +107,8 @@ impl<F: AsFd> DropBehind<F> {
     /// Makes the kernel read the first `length` bytes in the background, unless they are cached.
     pub fn prefetch(&self, length: u64) {
         let Some(shared) = &self.shared else { return };
+        // The steps are in flight together, so an object store could get them in any order. The first starts its download.
+        let length = if shared.system.is_object_store() { length.min(PREFETCH_STEP_BYTES) } else { length };
         self.prepare(0, length as usize);
         let is_cold = lock(&shared.regions).iter().any(|(region, cold)| *region == 0 && !cold.is_empty());
         // The state of a file on a server may be concealed.

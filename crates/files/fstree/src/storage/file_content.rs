@@ -16,8 +16,8 @@ use nix::unistd::{Whence, lseek};
 use super::bulk::reader::BulkReader;
 use super::caches::{drop_pages, has_server};
 use super::consistency::{OpenedVersion, may_have_writer};
-use super::drop_behind::DropBehind;
 use super::extents::may_report_false_holes;
+use super::file_system::FileSystem;
 use super::stamp::FileStamp;
 
 #[derive(Debug)]
@@ -35,11 +35,18 @@ impl FileContent {
 
     /// The first call can block.
     pub(super) fn reader(&self) -> &BulkReader {
-        self.reader.get_or_init(|| BulkReader::new(DropBehind::new(Arc::clone(&self.fd))))
+        self.reader.get_or_init(|| BulkReader::new(Arc::clone(&self.fd)))
     }
 
     pub(super) fn existing_reader(&self) -> Option<&BulkReader> {
         self.reader.get()
+    }
+
+    pub(super) fn is_on_object_store(&self) -> bool {
+        match self.existing_reader() {
+            Some(reader) => reader.is_on_object_store(),
+            None => FileSystem::of(&self.fd).is_object_store(),
+        }
     }
 
     pub(super) fn is_hole(&self, range: Range<u64>) -> bool {
@@ -77,6 +84,9 @@ impl FileContent {
     pub(super) fn prepare_second_read(&self) {
         if has_server(&self.fd) {
             drop_pages(&self.fd);
+            if let Some(reader) = self.existing_reader() {
+                reader.restart();
+            }
         }
     }
 

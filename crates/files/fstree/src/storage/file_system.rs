@@ -1,11 +1,12 @@
 //! Remembers the types of the file systems that are in use, because statfs(2) is a round trip to a server.
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, FsType, NFS_SUPER_MAGIC, fstatfs};
 
 use super::caches::cached_status;
+use super::fuse_daemons::{Backend, backend};
 
 /// A mounted file system. While this value exists, further lookups of the same file system need no statfs(2).
 ///
@@ -16,6 +17,8 @@ pub struct FileSystem {
     pub device: u64,
     /// The magic number, or 0 if it is unknown.
     pub kind: FsType,
+    /// It is looked up on demand, because the mount table may be long.
+    pub(super) backend: OnceLock<Option<Backend>>,
 }
 
 impl FileSystem {
@@ -43,12 +46,22 @@ impl FileSystem {
     }
 
     fn query(file: impl AsFd, device: u64) -> Self {
-        Self { device, kind: fstatfs(file).map_or(UNKNOWN, |found| found.filesystem_type()) }
+        let kind = fstatfs(file).map_or(UNKNOWN, |found| found.filesystem_type());
+        Self { device, kind, backend: OnceLock::new() }
     }
 
     /// Whether it is NFS, SMB or FUSE.
     pub(crate) fn has_server(&self) -> bool {
         is_remote(self.kind)
+    }
+
+    /// Whether it is a mounted object store, on which each jump within a file starts a new download.
+    pub(crate) fn is_object_store(&self) -> bool {
+        if self.kind != FUSE_SUPER_MAGIC {
+            return false;
+        }
+        let found = self.backend.get_or_init(|| backend(self.device));
+        matches!(found, Some(Backend::ObjectStore | Backend::Rclone))
     }
 
     pub(crate) fn is_smb(&self) -> bool {

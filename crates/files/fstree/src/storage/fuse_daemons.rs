@@ -7,6 +7,8 @@ pub(crate) enum Backend {
     /// Some such mounts accept random writes into a local cache, but upload the whole file at every `fsync`. A partial
     /// file is synced about once a second, so it must be assembled in the spool.
     ObjectStore,
+    /// An object store or a cloud drive behind rclone, which uploads a file only after it has been closed.
+    Rclone,
     /// Several disks, of which one is chosen for each file by its free space at the time of the creation.
     Pool,
 }
@@ -32,6 +34,7 @@ fn listed_backend(mounts: &str, device: u64) -> Option<Backend> {
         "blobfuse2" | "gcsfuse" | "geesefs" | "goofys" | "mountpoint-s3" | "s3fs" => {
             Some(Backend::ObjectStore)
         }
+        "rclone" => Some(Backend::Rclone),
         "mergerfs" | "mhddfs" | "shfs" => Some(Backend::Pool),
         _ => None,
     }

@@ -23,6 +23,7 @@ pub(crate) mod memory;
 pub(crate) mod mount_point;
 pub(crate) mod provider;
 pub(crate) mod read_at;
+mod read_order;
 pub(crate) mod resume_map;
 pub(crate) mod stamp;
 pub(crate) mod streamed_version;

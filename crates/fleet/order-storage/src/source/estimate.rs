@@ -271,6 +271,10 @@ impl Place {
             let start = content.len();
             content.resize(start + range.length as usize, 0);
             let file = reader.open_content(&range.name).ok()?;
+            if file.is_on_object_store() {
+                // Each range would start a download.
+                return None;
+            }
             let part = &mut content[start..];
             file.read_once(part, range.offset).ok().filter(|count| *count == part.len())?;
         }

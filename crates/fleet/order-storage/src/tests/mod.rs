@@ -4,6 +4,7 @@ mod changes;
 mod copies;
 mod hostile;
 mod manifests;
+mod object_stores;
 mod pacing;
 mod pools;
 mod providers;

@@ -26,7 +26,7 @@ impl Room {
             // All files that are created before any of them has data go to the same disk.
             Some(Backend::Pool) => (self.free_bytes / POOL_DIVISOR).min(POOL_BYTES_MAX),
             // Large files and two batches of small ones each get this much.
-            Some(Backend::ObjectStore) | None => self.free_bytes / 4,
+            Some(Backend::ObjectStore | Backend::Rclone) | None => self.free_bytes / 4,
         }
     }
 }

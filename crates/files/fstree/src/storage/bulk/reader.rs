@@ -13,6 +13,7 @@ use super::BYTES_MIN;
 use super::direct::{DirectFile, suits};
 use super::trial::Direction;
 use crate::storage::drop_behind::DropBehind;
+use crate::storage::read_order::ReadOrder;
 
 /// The reader of one file or block device. Several threads may use it at the same time.
 #[derive(Debug)]
@@ -20,6 +21,8 @@ pub(crate) struct BulkReader {
     pages: DropBehind<Arc<OwnedFd>>,
     /// It is opened at the first range that is not cached.
     direct: OnceLock<Option<DirectFile>>,
+    /// Only a file on an object store has one.
+    order: Option<ReadOrder>,
 }
 
 /// How a caller that must not block reads a range.
@@ -34,10 +37,41 @@ pub enum ReadMethod<'a> {
 }
 
 impl BulkReader {
-    /// Makes no system call.
+    /// This call can block.
     #[must_use]
-    pub(crate) const fn new(pages: DropBehind<Arc<OwnedFd>>) -> Self {
-        Self { pages, direct: OnceLock::new() }
+    pub(crate) fn new(file: Arc<OwnedFd>) -> Self {
+        let pages = DropBehind::new(file);
+        if pages.is_on_object_store() {
+            let order = Some(ReadOrder::default());
+            return Self { pages: pages.for_distant_reads(), direct: OnceLock::new(), order };
+        }
+        Self { pages, direct: OnceLock::new(), order: None }
+    }
+
+    pub(crate) const fn is_on_object_store(&self) -> bool {
+        self.order.is_some()
+    }
+
+    /// Call this after dropping the file's pages.
+    pub(crate) fn restart(&self) {
+        if let Some(order) = &self.order {
+            order.restart();
+        }
+    }
+
+    /// Fills a buffer through the page cache.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub(crate) fn read_buffered(&self, buffer: &mut [u8], offset: u64) -> Result<usize, Errno> {
+        let read = |buffer: &mut [u8], offset| {
+            self.pages.prepare(offset, buffer.len());
+            read_full(self.pages.file(), buffer, offset)
+        };
+        match &self.order {
+            Some(order) => order.read(buffer, offset, read),
+            None => read(buffer, offset),
+        }
     }
 
     pub(crate) const fn pages(&self) -> &DropBehind<Arc<OwnedFd>> {
@@ -50,6 +84,9 @@ impl BulkReader {
     /// # Errors
     /// The system's error.
     pub(crate) fn read_all(&self, reads: &mut [(u64, &mut [u8])]) -> Result<usize, Errno> {
+        if self.is_on_object_store() {
+            return reads.iter_mut().map(|(offset, buffer)| self.read_buffered(buffer, *offset)).sum();
+        }
         let mut is_cold = false;
         for (offset, buffer) in &*reads {
             self.pages.prepare(*offset, buffer.len());

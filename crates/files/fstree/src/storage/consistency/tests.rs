@@ -109,8 +109,8 @@ fn a_file_without_writers_is_not_read_again() {
 
 #[test]
 fn without_a_lease_recent_files_and_memory_files_are_read_again() {
-    let ext4 = &FileSystem { device: 0, kind: EXT4_SUPER_MAGIC };
-    let tmpfs = &FileSystem { device: 0, kind: TMPFS_MAGIC };
+    let ext4 = &FileSystem { device: 0, kind: EXT4_SUPER_MAGIC, backend: None.into() };
+    let tmpfs = &FileSystem { device: 0, kind: TMPFS_MAGIC, backend: None.into() };
     assert!(may_have_dirty_pages(ext4, 10) && may_have_dirty_pages(ext4, -10));
     assert!(!may_have_dirty_pages(ext4, 3600) && may_have_dirty_pages(tmpfs, 3600));
 }
