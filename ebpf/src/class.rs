@@ -179,7 +179,8 @@ mod tests {
 
     fn segment(protocol: u8, source_port: u16, destination_port: u16, dscp: u8) -> ParsedHeaders {
         let (source, destination) = (mapped(1), mapped(2));
-        let segment = Segment { protocol, dscp, source_port, destination_port, source, destination };
+        let segment =
+            Segment { protocol, dscp, source_port, destination_port, payload_offset: 0, source, destination };
         ParsedHeaders { kind: Kind::Segment, segment }
     }
 
@@ -254,6 +255,7 @@ mod tests {
             dscp: 0,
             source_port: 7000,
             destination_port: 1,
+            payload_offset: 0,
             source: remote,
             destination: local,
         };

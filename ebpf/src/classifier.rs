@@ -10,17 +10,17 @@ use aya_ebpf::{
 use aya_log_ebpf::debug;
 use core::ptr::{read_unaligned, read_volatile, write_volatile};
 use dwcp_abi::bpf::{
-    ClassPolicy, DepartureCounter, Direction, Flow, FlowState, MALFORMED_LOG_INTERVAL, USES_CGROUPS,
+    Class, ClassPolicy, DepartureCounter, Direction, Flow, FlowState, MALFORMED_LOG_INTERVAL, USES_CGROUPS,
     USES_DEPARTURE, aggregate, counter_index,
 };
 use dwcp_ebpf::{
     class::{Classification, class_of, flow_key},
-    edt::{Departure, departure},
+    edt::{Departure, departure, paced_priority},
     parse::{self, Kind, PROTOCOL_UDP, Packet, ParseError, ParsedHeaders, Segment},
 };
 
 use crate::maps::{self, Kernel};
-use crate::path_rates;
+use crate::{flow_order, path_rates};
 
 /// Counts incoming packets.
 #[classifier]
@@ -34,18 +34,31 @@ fn dwcp_ingress(context: TcContext) -> i32 {
 fn dwcp_egress(context: TcContext) -> i32 {
     let (reading, verdict, uses) = account(&context, Direction::Egress);
     let Some(policy) = maps::policy(verdict.class.number()) else { return TC_ACT_UNSPEC };
+    let skb = context.skb.skb;
     if policy.priority != 0 {
         // SAFETY: the context pointer is the program's argument; the verifier allows this field to be written.
-        unsafe { (*context.skb.skb).priority = policy.priority as u32 };
+        unsafe { (*skb).priority = policy.priority as u32 };
     }
-    if reading.kind != Kind::Segment {
+    // SAFETY: the context pointer is the program's argument, valid for the whole run; the verifier checks the fields.
+    let (interface, own_ns) = unsafe { ((*skb).ifindex, (*skb).tstamp) };
+    if reading.kind != Kind::Segment || !maps::has_fq(interface) {
         return TC_ACT_UNSPEC;
     }
-    path_rates::enforce(&context, &reading.segment, verdict);
-    if uses & USES_DEPARTURE == 0 || policy.peer_bytes_per_s == 0 {
-        return TC_ACT_UNSPEC;
+    // The priority may also be that of the packet's socket.
+    if verdict.class != Class::Other {
+        // SAFETY: as for the class's priority.
+        unsafe { (*skb).priority = paced_priority((*skb).priority) };
     }
-    schedule(&context, &reading.segment, verdict, policy)
+    // The coarse clock is accurate to a tick and much cheaper than the exact one.
+    // SAFETY: reads a clock.
+    let now = unsafe { bpf_ktime_get_coarse_ns() };
+    path_rates::enforce(&context, &reading.segment, verdict, now);
+    let has_peer_rate = uses & USES_DEPARTURE != 0 && policy.peer_bytes_per_s != 0;
+    if has_peer_rate && schedule(&context, &reading.segment, verdict, policy, now) == TC_ACT_SHOT {
+        return TC_ACT_SHOT;
+    }
+    flow_order::keep(&context, &reading.segment, now, own_ns);
+    TC_ACT_UNSPEC
 }
 
 /// Classifies and counts a packet in either direction. The callers pass packets on with `TC_ACT_UNSPEC`, because
@@ -137,20 +150,18 @@ fn note_flow(context: &TcContext, direction: Direction, segment: &Segment, verdi
 
 /// Stamps the departure time that the aggregate allows.
 #[inline(always)]
-fn schedule(context: &TcContext, segment: &Segment, verdict: Classification, policy: &ClassPolicy) -> i32 {
+fn schedule(
+    context: &TcContext,
+    segment: &Segment,
+    verdict: Classification,
+    policy: &ClassPolicy,
+    now: u64,
+) -> i32 {
     let skb = context.skb.skb;
-    // SAFETY: the context pointer is the program's argument, valid for the whole run; the verifier checks the field.
-    let interface = unsafe { (*skb).ifindex };
-    if !maps::has_fq(interface) {
-        return TC_ACT_UNSPEC;
-    }
-    // The coarse clock is accurate to a tick and much cheaper than the exact one.
-    // SAFETY: reads a clock.
-    let now = unsafe { bpf_ktime_get_coarse_ns() };
     let Some(clock) = maps::clock(aggregate(&segment.destination, verdict.class.number()), now) else {
         return TC_ACT_UNSPEC;
     };
-    // SAFETY: as for `ifindex`.
+    // SAFETY: the context pointer is the program's argument, valid for the whole run; the verifier checks the fields.
     let (wanted, length) = unsafe { ((*skb).tstamp, (*skb).wire_len) };
     // SAFETY: an array slot is valid for the whole run. This target has no atomics, so two CPUs that race may get the
     // same departure time, as in Cilium.
@@ -164,7 +175,7 @@ fn schedule(context: &TcContext, segment: &Segment, verdict: Classification, pol
         Departure::Wait { at_ns, next_ns } => {
             // SAFETY: as above.
             unsafe { write_volatile(clock, next_ns) };
-            // SAFETY: as for `ifindex`; the field may be written.
+            // SAFETY: as for the read of this field, which may also be written.
             unsafe { (*skb).tstamp = at_ns };
             maps::count(&maps::DWCP_DEPARTED, DepartureCounter::Delayed as u32);
             TC_ACT_UNSPEC

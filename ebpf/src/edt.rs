@@ -56,7 +56,18 @@ pub const fn payload_bytes(frame_bytes: u32) -> u32 {
     frame_bytes.saturating_sub(14 + 20 + 32)
 }
 
-/// Packets of lanes with no more payload than this never wait.
+/// Replaces `TC_PRIO_CONTROL`. Before Linux 6.7, `fq` sends that priority at once, whatever the departure time
+/// (`fq_classify` in net/sched/sch_fq.c). The next lower one is in the same band of later kernels
+/// (`sch_default_prio2band`).
+#[inline(always)]
+#[must_use]
+pub const fn paced_priority(priority: u32) -> u32 {
+    const TC_PRIO_MAX: u32 = 15;
+    const TC_PRIO_CONTROL: u32 = 7;
+    if priority & TC_PRIO_MAX == TC_PRIO_CONTROL { priority - 1 } else { priority }
+}
+
+/// Packets of lanes with no more payload than this wait only for the earlier data of their own lane.
 pub const SMALL_PAYLOAD_BYTES: u32 = 256;
 /// A lane's packet is never dropped, and waits at most this long, so that other traffic cannot make the lane time out.
 const LANE_DELAY_MAX_NS: u64 = NS_PER_S / 2;

@@ -13,6 +13,8 @@
 #[cfg(target_arch = "bpf")]
 mod classifier;
 #[cfg(target_arch = "bpf")]
+mod flow_order;
+#[cfg(target_arch = "bpf")]
 mod guard;
 #[cfg(target_arch = "bpf")]
 mod maps;

@@ -46,6 +46,13 @@ pub(crate) static DWCP_DEPARTED: PerCpuArray<u64> = PerCpuArray::with_max_entrie
 pub(crate) static DWCP_LANES: HashMap<FlowKey, u64> = HashMap::with_max_entries(PATH_LANES_LENGTH_MAX, 0);
 #[map]
 pub(crate) static DWCP_PATHS: HashMap<u64, PathRates> = HashMap::with_max_entries(PATH_RATES_LENGTH_MAX, 0);
+/// The departure time of each connection's last delayed segment.
+#[map]
+pub(crate) static DWCP_DELAYED: LruHashMap<FlowKey, u64> =
+    LruHashMap::with_max_entries(PATH_LANES_LENGTH_MAX + FLOWS_LENGTH_MAX, 0);
+/// No time in [`DWCP_DELAYED`] is later than this.
+#[map]
+pub(crate) static DWCP_DELAYS_END: Array<u64> = Array::with_max_entries(1, 0);
 #[map]
 static DWCP_FQ: Array<u32> = Array::with_max_entries(FQ_LENGTH, 0);
 #[map]

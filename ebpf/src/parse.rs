@@ -45,10 +45,21 @@ pub struct Segment {
     pub source_port: u16,
     /// Receiver's port.
     pub destination_port: u16,
+    /// Where the payload starts in the frame, for a TCP segment without SYN, FIN or RST. Otherwise 0.
+    pub payload_offset: u16,
     /// Sender's address, as in `FlowKey`.
     pub source: [u32; 4],
     /// Receiver's address.
     pub destination: [u32; 4],
+}
+
+impl Segment {
+    /// Whether an outgoing frame of this length is a TCP segment that only acknowledges. Such a frame has no padding yet.
+    #[inline(always)]
+    #[must_use]
+    pub const fn is_pure_ack(&self, frame_bytes: u32) -> bool {
+        frame_bytes == self.payload_offset as u32
+    }
 }
 
 /// What is wrong with a packet.
@@ -170,6 +181,9 @@ fn transport(packet: &impl Packet, offset: usize, protocol: u8, segment: &mut Se
             if header[12] >> 4 < TCP_HEADER_WORDS_MIN {
                 return Some(Kind::Malformed(ParseError::HeaderLength));
             }
+            if header[13] & TCP_SYN_FIN_RST == 0 {
+                segment.payload_offset = (offset + usize::from(header[12] >> 4) * 4) as u16;
+            }
             [header[0], header[1], header[2], header[3]]
         }
         PROTOCOL_UDP => {
@@ -210,6 +224,7 @@ const IPV4_MORE_FRAGMENTS: u16 = 0x2000;
 const IPV4_FRAGMENT_OFFSET: u16 = 0x1fff;
 const IPV6_HEADER_LENGTH: usize = 40;
 const TCP_HEADER_WORDS_MIN: u8 = 5;
+const TCP_SYN_FIN_RST: u8 = 0x07;
 const UDP_HEADER_LENGTH: usize = 8;
 const PROTOCOL_HOP_BY_HOP: u8 = 0;
 const PROTOCOL_ROUTING: u8 = 43;

@@ -1,6 +1,6 @@
 //! The part of the egress program that enforces a path's rate over its lanes, and an uplink's limit over all of DWCP's
 //! traffic. Tunnels and the cluster's messages use up the limit but never wait, so they are ahead of bulk data.
-use aya_ebpf::{helpers::bpf_ktime_get_coarse_ns, programs::TcContext};
+use aya_ebpf::programs::TcContext;
 use core::ptr::{read_volatile, write_volatile};
 use dwcp_abi::bpf::{Class, DepartureCounter, Direction, source_key};
 use dwcp_ebpf::{
@@ -13,15 +13,11 @@ use crate::maps;
 
 /// Charges a packet to its path and uplink, and delays it if it is bulk data beyond their rates.
 #[inline(always)]
-pub(crate) fn enforce(context: &TcContext, segment: &Segment, verdict: Classification) {
-    // SAFETY: the context pointer is the program's argument, valid for the whole run; the verifier checks the field.
-    let interface = unsafe { (*context.skb.skb).ifindex };
-    if verdict.class == Class::Other || !maps::has_fq(interface) {
+pub(crate) fn enforce(context: &TcContext, segment: &Segment, verdict: Classification, now: u64) {
+    if verdict.class == Class::Other {
         return;
     }
     let payload = payload_bytes(context.len());
-    // SAFETY: reads a clock.
-    let now = unsafe { bpf_ktime_get_coarse_ns() };
     if verdict.class == Class::Bulk {
         schedule_lane(context, segment, now, payload);
     } else if let Some(rates) = maps::DWCP_PATHS.get_ptr(source_key(&segment.source)) {

@@ -210,6 +210,7 @@ fn classed(context: &SockOpsContext, key: &FlowKey) -> Classification {
         dscp: (service >> 2) as u8 & 0x3f,
         source_port: key.ports as u16,
         destination_port: (key.ports >> 16) as u16,
+        payload_offset: 0,
         source: key.local,
         destination: key.remote,
     };

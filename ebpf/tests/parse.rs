@@ -34,7 +34,8 @@ enum Found {
 fn read(bytes: &[u8]) -> Found {
     let ParsedHeaders { kind, segment } = dwcp_ebpf::parse::read(&Frame(bytes));
     match kind {
-        Kind::Segment => Found::Segment(segment),
+        // The offset depends on the headers, and has its own test.
+        Kind::Segment => Found::Segment(Segment { payload_offset: 0, ..segment }),
         Kind::Ip => Found::Ip { dscp: segment.dscp },
         Kind::Fragment => Found::Fragment,
         Kind::NotIp => Found::NotIp,
@@ -54,6 +55,7 @@ const fn segment(protocol: u8, [source, destination]: [[u32; 4]; 2]) -> Found {
         dscp: DSCP,
         source_port: 40000,
         destination_port: 7000,
+        payload_offset: 0,
         source,
         destination,
     })
@@ -85,6 +87,27 @@ fn tcp_over_both_versions() {
     assert_eq!(read(&ethernet(&[], IPV4, &ipv4(6, 0, &tcp()))), TCP);
     assert_eq!(read(&ethernet(&[], IPV4, &ipv4(6, 40, &tcp()))), TCP);
     assert_eq!(read(&ethernet(&[], IPV6, &ipv6(6, &tcp()))), TCP6);
+}
+
+#[test]
+fn a_pure_ack_has_no_payload_and_neither_syn_nor_fin_nor_rst() {
+    const ACK: u8 = 0x10;
+    let is_pure_ack = |flags: u8, option_bytes: u8, payload_bytes: usize| {
+        let mut segment = tcp()[..20].to_vec();
+        segment[12] = (5 + option_bytes / 4) << 4;
+        segment[13] = flags;
+        segment.resize(20 + usize::from(option_bytes) + payload_bytes, 1);
+        let frames =
+            [ethernet(&[], IPV4, &ipv4(6, 0, &segment)), ethernet(&[0x8100], IPV6, &ipv6(6, &segment))];
+        frames.map(|frame| dwcp_ebpf::parse::read(&Frame(&frame)).segment.is_pure_ack(frame.len() as u32))
+    };
+    for option_bytes in [0, 12, 40] {
+        assert_eq!(is_pure_ack(ACK, option_bytes, 0), [true; 2]);
+        assert_eq!(is_pure_ack(ACK, option_bytes, 1), [false; 2]);
+    }
+    for flag in [0x01, 0x02, 0x04] {
+        assert_eq!(is_pure_ack(ACK | flag, 12, 0), [false; 2]);
+    }
 }
 
 #[test]

@@ -30,7 +30,9 @@ fn policy(ports: &[(Class, u16)], peer_bits_per_s: u64) -> Policy {
     policy.selectors = ports.iter().map(port).collect();
     for (class, _, _, part) in AGGREGATES {
         let peer_bytes_per_s = (peer_bits_per_s as f64 * part) as u64 / 8;
-        policy.classes[class as usize] = ClassPolicy { peer_bytes_per_s, ..ClassPolicy::default() };
+        // Before Linux 6.7, `fq` ignores the departure time of a packet with priority 7.
+        let priority = if class == Class::Control { 7 } else { 0 };
+        policy.classes[class as usize] = ClassPolicy { peer_bytes_per_s, priority, ..ClassPolicy::default() };
     }
     policy
 }

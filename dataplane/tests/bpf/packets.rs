@@ -16,6 +16,8 @@ use dwcp_abi::bpf::{
 };
 
 use dwcp_dataplane::bpf::tick_ns;
+use dwcp_sys::clock::monotonic_ns;
+use dwcp_testkit::until;
 
 use crate::bpf::{
     frames::{Case, DSCP, Expected, cases},
@@ -26,6 +28,8 @@ const TC_ACT_UNSPEC: u32 = u32::MAX;
 const TC_ACT_SHOT: u32 = 2;
 /// The loopback interface's index in every namespace.
 const LOOPBACK: u32 = 1;
+/// The length of the headers in a [`frame`] without tags.
+const HEADER_BYTES: usize = 54;
 
 struct Loaded(Ebpf);
 
@@ -325,6 +329,64 @@ fn a_class_has_its_priority() {
 }
 
 #[test]
+fn a_class_never_gets_the_priority_with_which_it_would_bypass_fq() {
+    let Some(object) = object_or_skip() else { return };
+    let mut loaded = Loaded::new(&object);
+    loaded.port(6, 5000, Class::Tunnel);
+    loaded.policy(Class::Bulk, &ClassPolicy { priority: 7, ..ClassPolicy::default() }, 0);
+    // The first class sets the priority, the second has it from its socket, and the last port has no class.
+    let priorities = |loaded: &Loaded| {
+        [(7000, 0), (5000, 7), (22, 7)].map(|(port, priority)| {
+            let metadata = SkbMetadata { priority, interface: LOOPBACK, ..SkbMetadata::default() };
+            loaded.pass(Direction::Egress.program(), &frame(&[], port), &metadata).1.priority
+        })
+    };
+    assert_eq!(priorities(&loaded), [7, 7, 7]);
+    loaded.set(FQ_MAP, fq_slot(LOOPBACK), LOOPBACK);
+    assert_eq!(priorities(&loaded), [6, 6, 7]);
+}
+
+#[test]
+fn no_segment_overtakes_the_delayed_data_of_its_connection() {
+    const FIN: u8 = 0x11;
+    const ACK: u8 = 0x10;
+    let Some(object) = object_or_skip() else { return };
+    let mut loaded = Loaded::new(&object);
+    loaded.set(FQ_MAP, fq_slot(LOOPBACK), LOOPBACK);
+    let path = path_aggregate(1, 0);
+    loaded.insert(PATH_LANES_MAP, connection(7000).words(), path);
+    let departure = |loaded: &Loaded, port, flags, payload_bytes: usize| {
+        let mut packet = frame(&[], port);
+        packet.resize(HEADER_BYTES + payload_bytes, 0);
+        packet[HEADER_BYTES - 7] = flags;
+        let metadata = SkbMetadata { interface: LOOPBACK, ..SkbMetadata::default() };
+        loaded.pass(Direction::Egress.program(), &packet, &metadata).1.departure_ns
+    };
+    // A packet without a time leaves at once, which is in order if the delayed one has left.
+    let follows = |at_ns: u64, earlier_ns| at_ns >= earlier_ns || at_ns == 0 && monotonic_ns() >= earlier_ns;
+    loaded.insert(PATH_RATES_MAP, path, PathRates { path_bytes_per_s: 1, ..PathRates::default() }.words());
+    assert_eq!(departure(&loaded, 7000, ACK, 1000), 0);
+    let delayed_ns = departure(&loaded, 7000, ACK, 1000);
+    assert!(delayed_ns > 0);
+
+    assert!(follows(departure(&loaded, 7000, ACK, 1), delayed_ns), "a small frame");
+    assert!(follows(departure(&loaded, 7000, FIN, 0), delayed_ns), "a FIN");
+    assert_eq!(departure(&loaded, 7000, ACK, 0), 0, "a pure ACK");
+    assert_eq!(departure(&loaded, 7001, ACK, 1000), 0, "another connection");
+    loaded.insert(PATH_RATES_MAP, path, PathRates::default().words());
+    assert!(follows(departure(&loaded, 7000, ACK, 1000), delayed_ns), "after the path's rate is lifted");
+
+    // A class's rate delays these packets by one second each.
+    loaded.port(6, 5000, Class::Tunnel);
+    let policy = ClassPolicy { peer_bytes_per_s: HEADER_BYTES as u64 + 1000, ..ClassPolicy::default() };
+    loaded.policy(Class::Tunnel, &policy, USES_DEPARTURE);
+    let delayed_ns =
+        until("a packet is delayed", || Some(departure(&loaded, 5000, ACK, 1000)).filter(|at| *at > 0));
+    loaded.policy(Class::Tunnel, &ClassPolicy::default(), 0);
+    assert!(follows(departure(&loaded, 5000, ACK, 1000), delayed_ns), "after the class's rate is lifted");
+}
+
+#[test]
 fn aggregate_is_paced_only_on_interfaces_with_fq() {
     let Some(object) = object_or_skip() else { return };
     let mut loaded = Loaded::new(&object);
@@ -362,10 +424,7 @@ fn only_bulk_data_waits_for_an_uplink_that_other_classes_have_used() {
     loaded.port(6, 6000, Class::Consensus);
     loaded.port(6, 5000, Class::Tunnel);
     let local = mapped(u32::from_ne_bytes([10, 0, 0, 1]));
-    let remote = mapped(u32::from_ne_bytes([10, 0, 0, 2]));
-    let lane = FlowKey { local, remote, ports: FlowKey::join_ports(40000, 7000), protocol: 6 };
     let path = path_aggregate(1, 0);
-    loaded.insert(PATH_LANES_MAP, lane.words(), path);
     let waits = |loaded: &Loaded, port, payload_bytes| {
         let packet = [frame(&[], port), vec![0; payload_bytes]].concat();
         let metadata = SkbMetadata { interface: LOOPBACK, ..SkbMetadata::default() };
@@ -376,14 +435,20 @@ fn only_bulk_data_waits_for_an_uplink_that_other_classes_have_used() {
     let cases = [(6000, true, true), (5000, true, true), (22, true, false), (6000, false, false)];
     for (uplink, (port, has_fq, is_charged)) in (0..).zip(cases) {
         loaded.set(FQ_MAP, fq_slot(LOOPBACK), if has_fq { LOOPBACK } else { 0 });
+        // Each case has its own lane, because a lane's data also waits for its earlier data.
+        let lane = 7000 + 100 * uplink as u16;
+        loaded.port(6, lane, Class::Bulk);
+        loaded.insert(PATH_LANES_MAP, connection(lane).words(), path);
         // At this rate, one packet uses the uplink for longer than the test runs.
         let rates =
             PathRates { uplink: uplink_aggregate(uplink), uplink_bytes_per_s: 1, ..PathRates::default() };
         loaded.insert(PATH_RATES_MAP, path, rates.words());
         loaded.insert(PATH_RATES_MAP, source_key(&local), rates.words());
         assert!((0..2).all(|_| !waits(&loaded, port, 1000)), "port {port}");
-        assert!(!waits(&loaded, 7000, 0), "an ACK");
-        assert_eq!(waits(&loaded, 7000, 1000), is_charged, "port {port}");
+        let ack = &frame(&[], lane)[..HEADER_BYTES];
+        let metadata = SkbMetadata { interface: LOOPBACK, ..SkbMetadata::default() };
+        assert_eq!(loaded.pass(Direction::Egress.program(), ack, &metadata).1.departure_ns, 0, "an ACK");
+        assert_eq!(waits(&loaded, lane, 1000), is_charged, "port {port}");
     }
 }
 
