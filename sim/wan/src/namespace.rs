@@ -86,6 +86,15 @@ impl Namespace {
         TcpTotals::parse(&text).ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
 
+    /// Returns one of Linux's own TCP counters, such as `TCPOFOQueue` (Documentation/networking/snmp_counter.rst).
+    ///
+    /// # Errors
+    /// Any system error; `InvalidData` if the kernel lacks the counter.
+    pub fn tcp_counter(&self, name: &str) -> io::Result<u64> {
+        let text: String = self.run(|| fs::read_to_string("/proc/thread-self/net/netstat"))?;
+        counter(&text, "TcpExt: ", name).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    }
+
     /// Returns the number of packets that a device dropped before they were read.
     ///
     /// # Errors
@@ -113,14 +122,19 @@ pub struct TcpTotals {
 
 impl TcpTotals {
     fn parse(text: &str) -> Option<Self> {
-        let mut lines = text.lines().filter_map(|line| line.strip_prefix("Tcp: "));
-        let (names, values) = (lines.next()?, lines.next()?);
-        let value = |wanted: &str| {
-            let place = names.split(' ').position(|name| name == wanted)?;
-            values.split(' ').nth(place)?.parse::<u64>().ok()
-        };
-        Some(Self { sent: value("OutSegs")?, resent: value("RetransSegs")? })
+        Some(Self {
+            sent: counter(text, "Tcp: ", "OutSegs")?,
+            resent: counter(text, "Tcp: ", "RetransSegs")?,
+        })
     }
+}
+
+/// A protocol has two lines with its prefix: the names, and then the values.
+fn counter(text: &str, prefix: &str, wanted: &str) -> Option<u64> {
+    let mut lines = text.lines().filter_map(|line| line.strip_prefix(prefix));
+    let (names, values) = (lines.next()?, lines.next()?);
+    let place = names.split(' ').position(|name| name == wanted)?;
+    values.split(' ').nth(place)?.parse().ok()
 }
 
 /// Each line is `name:`, eight receive counters, and then the transmit counters `bytes packets errors drops …`.
