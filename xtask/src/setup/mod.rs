@@ -160,6 +160,8 @@ impl Group {
                 SSH_SERVER,
             ],
             Self::Bench => &[
+                "acl",
+                "attr",
                 "iperf3",
                 "mptcpize",
                 "openssh-client",

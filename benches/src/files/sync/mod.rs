@@ -1,29 +1,31 @@
 //! `bench sync`: `dwcp sync -a` with temporary nodes against rsync and syq, from disk to disk. Remote rows use a real
-//! sshd on an emulated link, and include the login. Arguments select the rows whose label contains all of them.
-//! Each label starts with the name of its table: `copies`, `moves`, `peers`, `reuse`, `rivals` or `memory`.
+//! sshd, and all but `updates` include the login. Arguments select the rows whose label contains all of them.
+//! Each label starts with the name of its table: `copies`, `moves`, `peers`, `reuse`, `rivals`, `updates`, `growth` or
+//! `memory`.
 //!
 //! DWCP flushes what it writes and its rivals do not, so each tool is also timed with a following `sync -f`.
-//! `DWCP_BENCH_FILES` and `DWCP_BENCH_MIB` set the size of the tree and of the large file.
+//! `DWCP_BENCH_FILES` and `DWCP_BENCH_MIB` set the size of the tree and of the large file. `DWCP_BENCH_TREE` names a real
+//! tree, by default `/usr/include`.
+mod growth;
 mod peers;
 mod reuse;
 mod rivals;
+mod route;
+mod updates;
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use dwcp_testkit::Process;
-use dwcp_testkit::bench::{Scratch, SshServer, payload};
+use dwcp_testkit::bench::{Scratch, payload};
 use dwcp_testkit::process::family;
-use dwcp_wan::Emulator;
 
-use crate::harness::link::{self, SECOND};
-use crate::harness::measure::{in_mib, run_command, same_trees, status_bytes, timed};
-use crate::harness::rivals::ssh_server;
-use crate::runner::{Build, Runner, Scenario, Stats, at_least, at_most, setting, stat, tool};
+use self::route::{Bench, FILTERED, FLUSHED, LAN, LOCAL, Route, WAN};
+use crate::harness::measure::{in_mib, run_command, same_trees, status_bytes};
+use crate::runner::{Build, Runner, Scenario, Stats, at_least, at_most, setting, stat};
 
 pub(super) fn run(runner: &Runner) -> Result<()> {
     let scratch = Scratch::on_disk()?;
@@ -45,6 +47,8 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     }
     reuse::run(runner);
     rivals::run(runner);
+    updates::run(runner);
+    growth::run(runner);
     if runner.selects("memory") {
         memory(runner, &scratch)?;
     }
@@ -121,14 +125,6 @@ fn against_rsync<'a>(name: &str, copy: &'a dyn Fn(Option<&Build>) -> Result<Stat
     Scenario::new(name).dwcp("dwcp", |build| copy(Some(build))).rival("rsync", || copy(None))
 }
 
-struct Route {
-    name: &'static str,
-    /// The emulator's specification of each direction; `None` for a local copy.
-    link: Option<&'static str>,
-    /// A firewall drops everything except ssh.
-    is_filtered: bool,
-}
-
 #[derive(Clone, Copy, PartialEq)]
 enum Work {
     SmallFile,
@@ -168,89 +164,14 @@ struct Row {
     goal: f64,
 }
 
-/// A running route.
-struct Bench {
-    remote: Option<(SshServer, Emulator)>,
-}
-
-impl Bench {
-    fn new(scratch: &Scratch, route: &Route) -> Result<Self> {
-        let Some(spec) = route.link else { return Ok(Self { remote: None }) };
-        let wan = link::emulate(spec)?;
-        if route.is_filtered {
-            // The kernel chooses the far node's port from this range. sshd's port is below it.
-            wan.second().ip("rule add ipproto tcp sport 32768-65534 blackhole")?;
-        }
-        Ok(Self { remote: Some((ssh_server(wan.second(), scratch)?, wan)) })
-    }
-
-    /// Runs a command at the near end of the route.
-    fn time(&self, command: &mut Command) -> Result<Stats> {
-        let Some((_, wan)) = &self.remote else { return Ok(stat("s", run_command(command)?)) };
-        let counted = link::count(wan, || wan.first().run(|| run_command(command)))?;
-        Ok(stat("s", counted.result)
-            .void(wan.snapshot().void())
-            .and("MB on the wire", counted.wire_bytes as f64 / 1e6))
-    }
-
-    /// Like [`Self::time`], and adds the time until a following flush of the destination's file system has ended.
-    fn time_with_flush(&self, command: &mut Command, destination: &Path) -> Result<Stats> {
-        // The timed flush must not include the writes that prepared this run.
-        flush(destination)?;
-        let stats = self.time(command)?;
-        let flush_s = timed(|| flush(destination))?;
-        Ok(stats.and_sum(FLUSHED, "s", flush_s))
-    }
-
-    /// The command `dwcp sync -a` of a build, or else `rsync -a`. It copies the content of a directory.
-    fn command(&self, build: Option<&Build>, source: &Path, destination: &Path) -> Result<Command> {
-        let dwcp = build.map(|build| build.programs.join("dwcp"));
-        let mut command = dwcp.as_ref().map_or_else(|| tool("rsync"), |program| Ok(Command::new(program)))?;
-        if let Some(program) = dwcp {
-            command.arg("sync").arg("--dwcp-path").arg(program);
-        }
-        Ok(self.with_rsync_arguments(command, source, destination))
-    }
-
-    /// The same copy with `syq rsync -a`. Both ends run the installed program, so syq downloads nothing.
-    fn syq(&self, scratch: &Scratch, source: &Path, destination: &Path) -> Result<Command> {
-        let mut command = tool("syq")?;
-        command.args(["rsync", "--syq-no-bootstrap", "--rsync-path"]).arg(full_path("syq")?);
-        // syq remembers its tuning for each address, and all emulated links have the same one.
-        let state = scratch.fresh("syq")?;
-        command.env("XDG_CACHE_HOME", &state).env("XDG_CONFIG_HOME", &state).env("SYQ_NO_UPDATE_CHECK", "1");
-        Ok(self.with_rsync_arguments(command, source, destination))
-    }
-
-    fn with_rsync_arguments(&self, mut command: Command, source: &Path, destination: &Path) -> Command {
-        command.arg("-a").arg(if source.is_dir() { source.join("") } else { source.to_owned() });
-        match &self.remote {
-            Some((server, _)) => {
-                command.arg("-e").arg(format!("ssh {}", server.client_options().join(" ")));
-                command.arg(format!("root@{SECOND}:{}", destination.display()))
-            }
-            None => command.arg(destination),
-        };
-        command
-    }
-}
-
-/// The location of an installed program. The far end needs it, because it has sshd's `PATH`.
-fn full_path(program: &str) -> Result<PathBuf> {
-    let directories = std::env::var_os("PATH").unwrap_or_default();
-    let mut candidates = std::env::split_paths(&directories).map(|directory| directory.join(program));
-    candidates.find(|file| file.is_file()).with_context(|| format!("{program} is not in PATH"))
-}
-
 fn cp(source: &Path, destination: &Path) -> Command {
     let mut command = Command::new("cp");
     command.arg("-a").arg(source.join(".")).arg(destination);
     command
 }
 
-/// Calls syncfs(2), as `sync -f` does.
-fn flush(directory: &Path) -> Result<()> {
-    Ok(nix::unistd::syncfs(File::open(directory)?)?)
+fn real_tree() -> PathBuf {
+    std::env::var_os("DWCP_BENCH_TREE").unwrap_or_else(|| "/usr/include".into()).into()
 }
 
 fn file_count() -> u64 {
@@ -261,13 +182,7 @@ fn large_mib() -> u64 {
     setting("DWCP_BENCH_MIB", 300)
 }
 
-const FLUSHED: &str = "s with sync -f";
 const MIB: u64 = 1 << 20;
-const LOCAL: Route = Route { name: "local", link: None, is_filtered: false };
-const LAN: Route = Route { name: "1 Gbit/s 1 ms", link: Some("rate=1gbit,delay=500us"), is_filtered: false };
-const WAN: Route =
-    Route { name: "500 Mbit/s 80 ms", link: Some("rate=500mbit,delay=40ms"), is_filtered: false };
-const FILTERED: Route = Route { name: "500 Mbit/s 80 ms, only ssh", is_filtered: true, ..WAN };
 const ROWS: [Row; 11] = [
     Row { route: &LOCAL, work: Work::SmallFile, floor: 0.7, goal: 1.0 },
     Row { route: &LOCAL, work: Work::Unchanged, floor: 1.0, goal: 2.0 },

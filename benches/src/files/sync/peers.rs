@@ -8,7 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 use dwcp_testkit::bench::payload::same;
 use dwcp_testkit::bench::{Scratch, SshServer};
 
-use super::{Bench, LAN, WAN, Work, full_path, large_mib};
+use super::route::{Bench, LAN, WAN, full_path};
+use super::{Work, large_mib};
 use crate::harness::link::SECOND;
 use crate::harness::measure::children_cpu;
 use crate::runner::chart::{self, Panel};
@@ -20,7 +21,7 @@ pub(super) fn run(runner: &Runner, scratch: &Scratch) -> Result<()> {
     let mut panels = Vec::new();
     for (route, tuning) in [(&LAN, ["125M", "1"]), (&WAN, ["62M", "80"])] {
         let bench = Bench::new(scratch, route)?;
-        let (server, _) = bench.remote.as_ref().context("these routes are remote")?;
+        let server = &bench.remote.as_ref().context("these routes are remote")?.server;
         let copy = |mut command: Command| {
             scratch.fresh("to")?;
             let far_before = server.sessions_cpu()?;

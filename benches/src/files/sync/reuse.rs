@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use dwcp_testkit::bench::{Scratch, Volume, payload};
 
-use super::{Bench, LAN, Route, WAN, against_rsync, cp};
+use super::route::{Bench, DSL, LAN, Route, WAN};
+use super::{against_rsync, cp};
 use crate::harness::measure::{run_command, same_trees};
 use crate::runner::{Build, Runner, Stats, setting};
 
@@ -18,8 +19,6 @@ struct Row {
     options: &'static [&'static str],
 }
 
-const DSL: Route =
-    Route { name: "50 Mbit/s 30 ms", link: Some("rate=50mbit,delay=15ms"), is_filtered: false };
 const ROWS: [Row; 7] = [
     Row { name: "renamed", route: &DSL, create: renamed, options: &["--delete"] },
     Row { name: "rotated", route: &DSL, create: rotated, options: &[] },
