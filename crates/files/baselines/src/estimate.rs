@@ -29,11 +29,14 @@ const LENGTH_MIN: u64 = 2 * SAMPLED_BYTES;
 /// Encodes samples of a file against the baseline and estimates the saving.
 pub fn estimate_delta(file: &Content, against: &PreparedBaseline) -> DeltaEstimate {
     let length = file.size();
+    if length < LENGTH_MIN {
+        return DeltaEstimate::Most;
+    }
     // A signature has shown exactly which bytes the receiver has.
-    if let Some(shared) = against.shared_bytes().filter(|_| length >= LENGTH_MIN) {
+    if let Some(shared) = against.shared_bytes() {
         return worth(length.saturating_sub(shared), length);
     }
-    let Some(limits) = Limits::new(SAMPLE_BYTES, 1000).ok().filter(|_| length >= LENGTH_MIN) else {
+    let Ok(limits) = Limits::new(SAMPLE_BYTES, 1000) else {
         return DeltaEstimate::Most;
     };
     if file.is_on_object_store() {

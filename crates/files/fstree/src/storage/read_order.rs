@@ -42,7 +42,7 @@ impl ReadOrder {
                 drop(state);
                 return read(buffer, offset);
             }
-            let gap = state.gap_before(offset).filter(|_| fills_gap);
+            let gap = if fills_gap { state.gap_before(offset) } else { None };
             state.is_busy = true;
             drop(state);
             let Some(gap) = gap else {
