@@ -357,6 +357,13 @@ impl SharedState {
         features.get(&peer).is_some_and(|features| features & feature == 0)
     }
 
+    /// Whether a peer's handshake showed that it has an optional feature.
+    #[must_use]
+    pub fn has(&self, peer: PeerId, feature: u64) -> bool {
+        let features = self.features.lock().unwrap_or_else(PoisonError::into_inner);
+        features.get(&peer).is_some_and(|features| features & feature != 0)
+    }
+
     /// Registers the next worker's inbox.
     pub fn add_worker(&self, inbox: Sender<Inbox>, waker: Waker) {
         self.workers.write().unwrap_or_else(PoisonError::into_inner).push((inbox, waker));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use dwcp_abi::wire::{EntryKind, Pack, open_pack};
+use dwcp_abi::wire::{EntryKind, Pack, PackBody, open_pack};
 use dwcp_engine::{JobKey, Owner};
 
 /// The names by job ID, each with the attempt that published it.
@@ -58,7 +58,7 @@ pub(crate) struct FileTracker {
 impl FileTracker {
     /// Notes the files of a pack. The receiver reports a malformed pack, so it is ignored here.
     pub(crate) fn on_pack(&mut self, pack: &[u8]) {
-        let Ok((_, entries)) = open_pack(pack) else { return };
+        let Ok(PackBody { entries, .. }) = open_pack(pack).and_then(|(_, body)| PackBody::split(body)) else { return };
         self.on_entries(entries);
     }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::wire::{SyncFlag, TreeOptions};
 use dwcp_engine::{JobKey, Owner};
-use dwcp_fstree::{Scanner, SyncSpec};
+use dwcp_fstree::{RunCache, Scanner, SyncSpec};
 use dwcp_outcome::CauseKind;
 use dwcp_sys::roots::JobRoot;
 use dwcp_sys::roots::memory::{Checked, LinkCheck, Memory, Reach, Refused, Run};
@@ -64,6 +64,31 @@ impl End<'_> {
         scanner.protect_bare(bare.collect());
         scanner.check_links(self.link_check().for_mirror(checked.mirror));
         Ok(())
+    }
+
+    /// The cache of what this end has sent from these sources. `destination` is empty if the peer fetches.
+    pub(super) fn cache_of_sender(self, roots: &[JobRoot], destination: &[u8], rules: &[u8]) -> Option<RunCache> {
+        let config = self.node.config();
+        let of_command = config.temporary.as_ref().map_or(&[][..], |temporary| &temporary.counterpart);
+        // A snapshot has another destination every night, but the same entries.
+        let destination = if self.sync.link_dest.is_empty() { [of_command, destination] } else { [&[][..]; 2] };
+        let sources = roots.iter().map(|root| &root.name[..]);
+        let parts = destination.into_iter().chain([rules]).chain(sources);
+        Some(parts.fold(self.cache(roots, b"sent")?, |cache, part| cache.with(part)))
+    }
+
+    /// The cache from which the file lists of this job's peer get their names.
+    pub(super) fn cache_of_receiver(self, root: &JobRoot) -> Option<RunCache> {
+        self.cache(std::slice::from_ref(root), b"received")
+    }
+
+    fn cache(self, roots: &[JobRoot], purpose: &[u8]) -> Option<RunCache> {
+        // The packs of a local copy never leave the process.
+        if self.node.config().local_sources().is_some() {
+            return None;
+        }
+        let directory = memory(self.node).cache_directory(roots)?;
+        Some(RunCache::new(directory, &[purpose, &self.node.peer_name(self.job.peer).0]))
     }
 
     pub(super) fn link_check(self) -> LinkCheck {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use dwcp_abi::wire::hello::FEATURE_FILE_LISTS;
 use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ErrorCode, ObjectEnd, SyncFlag, TreeOptions};
 use dwcp_compression::{id_of_digest, parts_of};
 use dwcp_engine::{FileId, FoundObject, Hash, JobKey, Offers, Owner, SegmentRange};
@@ -26,8 +27,8 @@ use crate::files::stalls::ThreadWatch;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use crate::sync_node::Temporary;
 use copies::Copies;
-use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureRequest, estimate_delta};
-use dwcp_fstree::{Content, DigestKind, Filled, Limits, Request, ScanPlan, ScanPolicies, Scanner};
+use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SentSignatures, SignatureRequest, estimate_delta};
+use dwcp_fstree::{Content, DigestKind, Filled, Limits, Request, RunCache, ScanPlan, ScanPolicies, Scanner, SimilarityIndex};
 use objects::{Check, Inspected, SourceFile};
 use prefetch::Prefetcher;
 
@@ -72,7 +73,7 @@ fn open(
     scan: &mut ScanTree,
     watch: &ThreadWatch,
     reply: impl Fn(TreeReply),
-) -> Result<(Scanner, SourcePins, ScanPolicies), Refusal> {
+) -> Result<(Scanner, SourcePins, ScanPolicies, Option<RunCache>), Refusal> {
     let (job, tree, state) = (scan.job, scan.tree, node.streams.state());
     node.removers.await_previous(job);
     watch.idle(|| scan.sync.exchange_lists(state, job))?;
@@ -102,17 +103,14 @@ fn open(
     pins.verify(&mut scanner)?;
     let is_watch = scan.sync.watch.is_some();
     let is_confirmed = is_watch && pins.is_confirmed(&memory(node));
-    End { node, job, tree, sync: spec, is_watch }.check_sources(
-        &roots,
-        &scan.destination,
-        is_confirmed,
-        &mut scanner,
-    )?;
+    let end = End { node, job, tree, sync: spec, is_watch };
+    end.check_sources(&roots, &scan.destination, is_confirmed, &mut scanner)?;
+    let cache = end.cache_of_sender(&roots, &scan.destination, &request.rules);
     scanner.resume_move(pinning.files(node).moves(), scan.attempt)?;
     if let Some((sent, mailbox)) = scanner.sent_files().zip(scan.sync.receipts.take()) {
         receipts::receive(node, job, sent, mailbox);
     }
-    Ok((scanner, pins, policies))
+    Ok((scanner, pins, policies, cache))
 }
 
 /// The limit on open files that a job must respect. Only a temporary node knows that of its peer.
@@ -136,12 +134,18 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
         dwcp_sys::topology::unpin_current_thread();
         let watch = node.stalls.watch_thread(job);
         let reply = |reply| node.post(worker, Inbox::Tree { serial, reply });
-        let (scanner, pins, policies) = match open(&node, &mut scan, &watch, reply) {
+        let (scanner, pins, policies, cache) = match open(&node, &mut scan, &watch, reply) {
             Ok(opened) => opened,
             Err(refusal) => return reply(TreeReply::ScannerOpened { job, result: Err(refusal) }),
         };
 
+        // A wrong signature fails an attempt, so later ones request theirs.
+        let keeps_signatures = node.config().temporary.is_some() && attempt == 1 && policies.content.uses_deltas;
+        let signatures = if keeps_signatures { cache.as_ref().map(|cache| cache.with(b"signatures")) } else { None };
         let mut thread = Scan {
+            sent_signatures: signatures.map(|cache| Arc::new(SentSignatures::open(cache))),
+            first_pack: Some((cache, attempt)),
+            is_scanned: false,
             current_file: node.current_files.track(job, attempt),
             objects_max: descriptors_within(OBJECTS_MAX as usize, open_files(&node)),
             node,
@@ -192,6 +196,12 @@ struct Scan {
     /// A requested pack waits for an offer reply, or for an object to end.
     is_pack_requested: bool,
     digest_kind: DigestKind,
+    /// The job's cache and the attempt's number, until the peer's features are known at the first pack.
+    first_pack: Option<(Option<RunCache>, u32)>,
+    /// All objects have been announced.
+    is_scanned: bool,
+    /// A temporary node keeps these instead of baselines.
+    sent_signatures: Option<Arc<SentSignatures>>,
 
     /// Objects that were found and have not ended.
     sources: HashMap<u64, SourceFile>,
@@ -237,6 +247,7 @@ impl Scan {
             self.fill_if_ready();
             self.hash_segments();
             self.read_ahead_of_signatures();
+            self.save_signatures();
             if let Some(tracker) = &mut self.current_file {
                 tracker.publish(|object| self.sources.contains_key(&object));
             }
@@ -246,8 +257,12 @@ impl Scan {
     fn handle(&mut self, command: ScanCommand) {
         match command {
             ScanCommand::Fill { compare } => {
-                let peer = if compare { self.node.identity(self.job.peer) } else { None };
-                self.scanner.compare_with(peer.and_then(|peer| self.node.sender_cache.sent_to(peer)));
+                if let Some((cache, attempt)) = self.first_pack.take()
+                    && self.node.has(self.job.peer, FEATURE_FILE_LISTS)
+                {
+                    self.scanner.use_file_lists(cache, attempt);
+                }
+                self.scanner.compare_with(if compare { self.sent_files() } else { None });
                 self.scanner.set_fast_path(!compare);
                 self.copies.is_enabled = compare && self.policies.content.uses_deltas;
                 self.is_pack_requested = true;
@@ -258,6 +273,7 @@ impl Scan {
             ScanCommand::FillDirMetadata => self.finals(),
             ScanCommand::Check { object, digest, is_sparse } => {
                 self.prefetcher.on_read(object);
+                self.keep_signature(object, &digest);
                 self.checks.push(Check { object, kind: self.digest_kind.of_object(is_sparse), digest });
             }
             ScanCommand::HashSegments(range) => self.unhashed.push(range),
@@ -271,6 +287,14 @@ impl Scan {
                 self.forget(object);
             }
         }
+    }
+
+    /// What this node remembers of the large files that it has sent to the peer.
+    fn sent_files(&self) -> Option<Arc<dyn SimilarityIndex>> {
+        if let Some(signatures) = &self.sent_signatures {
+            return Some(Arc::clone(signatures) as _);
+        }
+        Some(Arc::new(self.node.sender_cache.sent_to(self.node.identity(self.job.peer)?)?))
     }
 
     fn reply(&self, reply: TreeReply) {
@@ -288,7 +312,14 @@ impl Scan {
 
     fn fill(&mut self) {
         self.scanner.may_offer_copies(self.copies.is_enabled);
-        let (pack, filled) = self.scanner.next_pack(CHUNK_BYTES as usize);
+        let (mut pack, mut filled) = self.scanner.next_pack(CHUNK_BYTES as usize);
+        if let Some(tracker) = &mut self.current_file {
+            // Without objects, only the last name counts.
+            let skipped = if filled.objects.is_empty() { pack.parts().count().saturating_sub(1) } else { 0 };
+            pack.parts().skip(skipped).for_each(|entries| tracker.on_entries(entries));
+        }
+        self.scanner.refer_to_file_list(&mut pack, &mut filled);
+        self.is_scanned = filled.end;
         // After a read error of the list, the pack may lack names that the receiver would then delete.
         let is_complete = self.scanner.check_list();
         // A file system may have been unmounted before the scan reached it. The receiver deletes only after the last
@@ -298,11 +329,6 @@ impl Scan {
         });
         if let Err(refusal) = verified {
             return self.reply(TreeReply::ScannerOpened { job: self.job, result: Err(refusal) });
-        }
-        if let Some(tracker) = &mut self.current_file {
-            // Without objects, only the last name counts.
-            let skipped = if filled.objects.is_empty() { pack.parts().count().saturating_sub(1) } else { 0 };
-            pack.parts().skip(skipped).for_each(|entries| tracker.on_entries(entries));
         }
         let Filled { entries, bytes, objects, failures, end, offers, .. } = filled;
         if offers != Offers::default() {
@@ -344,7 +370,7 @@ impl Scan {
     fn found(&mut self, Inspected { found, extents, source }: Inspected) -> FoundObject {
         let file = found.content;
         let may_reread = found.reread.is_some();
-        let source_file = SourceFile { content: Arc::clone(&file), baseline: None, reread: found.reread };
+        let source_file = SourceFile::new(Arc::clone(&file), found.reread);
         self.sources.insert(found.object, source_file);
         if self.policies.content.may_share_blocks
             && let Some(sources) = self.node.config().local_sources()
@@ -402,8 +428,13 @@ impl Scan {
     }
 
     fn finals(&mut self) {
-        let (pack, filled) = self.scanner.next_dir_metadata(CHUNK_BYTES as usize);
+        let (mut pack, mut filled) = self.scanner.next_dir_metadata(CHUNK_BYTES as usize);
+        self.scanner.refer_to_file_list(&mut pack, &mut filled);
         let (job, entries, end) = (self.job, u64::from(filled.entries), filled.end);
+        // A temporary node may exit as soon as the job has ended.
+        if end {
+            self.scanner.save_file_list();
+        }
         self.reply(TreeReply::DirMetadataFilled { job, pack: Arc::new(pack), entries, end });
     }
 
@@ -424,7 +455,7 @@ impl Scan {
             if let Some(against) = self.node.sender_cache.find_all(&parts.unwrap_or_else(|| vec![baseline])) {
                 return self.prepared(object, Some((file, against)));
             }
-            if self.try_comparison(object, file, baseline) {
+            if self.kept_signature(object, baseline).is_none() && self.try_comparison(object, file, baseline) {
                 return;
             }
         }

@@ -177,6 +177,7 @@ fn build(
         packs_max: (dwcp_sys::limits::mapped_bytes() / MAPPED_BYTES_PER_PACK).clamp(4, PACKS_MAX) as u32,
         objects_max: OBJECTS_MAX,
         jobs_max: JOBS_MAX,
+        is_temporary: node.config().temporary.is_some(),
         timeout: PEER_TIMEOUT_NS,
     });
     let (sender, inbox) = unbounded();

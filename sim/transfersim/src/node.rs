@@ -194,6 +194,7 @@ impl Worker {
             packs_max: scenario.packs_max,
             objects_max: scenario.objects_max,
             jobs_max: JOBS_MAX,
+            is_temporary: false,
             timeout: JOB_TIMEOUT,
         };
         Self {

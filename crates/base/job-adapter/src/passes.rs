@@ -26,6 +26,8 @@ pub struct Passes {
     fruitless_rounds: u32,
     /// An attempt that a previous owner has started may end as any pass.
     is_inherited: bool,
+    /// An attempt has ended because the previous run was no guide to this one.
+    was_stale: bool,
     /// Why the job could not free space.
     obstacle: Option<String>,
 }
@@ -41,7 +43,7 @@ enum Pass {
 /// The end of an attempt after which the next pass starts at once. It is neither a failure nor a wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PassEnd {
-    /// The attempt has copied until the disk was full.
+    /// The attempt has copied until the disk was full, or until the previous run proved to be a wrong guide.
     Copying,
     /// The attempt has copied nothing.
     Freeing,
@@ -94,6 +96,11 @@ impl Passes {
                 }
                 self.current = Pass::Copy;
                 return Some(PassEnd::Freeing);
+            }
+            // Only a first attempt relies on the previous run.
+            (Outcome::Postponed, CauseKind::StaleFileList) if !self.was_stale => {
+                self.was_stale = true;
+                return Some(PassEnd::Copying);
             }
             (Outcome::NoSpace, CauseKind::NoSpace) if self.current == Pass::Copy && self.rounds_left > 0 => {
                 self.rounds_left -= 1;

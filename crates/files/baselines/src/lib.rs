@@ -26,6 +26,7 @@ mod received_catalog;
 mod sample;
 mod sender_cache;
 mod sent_catalog;
+mod sent_signatures;
 mod signature;
 mod source_mounts;
 mod store;
@@ -48,6 +49,7 @@ pub use received_catalog::{Candidate, MatchKind, ReceivedCatalog};
 pub use sample::{guessed_baseline, resembles_guess};
 pub use sender_cache::{SenderCache, SenderCacheStats};
 pub use sent_catalog::SentTo;
+pub use sent_signatures::{OwnSignature, SentSignatures};
 pub use signature::{
     CommonRanges, RemoteSignature, SignatureAssembler, SignatureBuilder, SignatureProgress, SignatureRequest,
 };

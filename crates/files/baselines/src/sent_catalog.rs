@@ -197,7 +197,7 @@ impl SimilarityIndex for SentTo {
     /// If versions were sent from the same path, they are listed newest first, since the peer may have deleted the
     /// newest. If the path is new, or the file was moved there as in log rotation, the catalog is searched by content,
     /// which reads part of the file.
-    fn similar_files(&self, file: &Content) -> SimilarFiles {
+    fn similar_files(&self, _: &[u8], file: &Content) -> SimilarFiles {
         let length = file.size();
         let (versions, is_moved) = self.versions_of(file);
         let latest = versions.first().copied();
@@ -315,7 +315,7 @@ mod tests {
         fn like(&self, peer: &[u8], bytes: &[u8]) -> Vec<ContentId> {
             let file = self.file("new", bytes);
             let to = self.sent.to(Tag::of(peer));
-            to.map(|to| to.similar_files(&file).like).unwrap_or_default()
+            to.map(|to| to.similar_files(b"", &file).like).unwrap_or_default()
         }
     }
 
@@ -383,7 +383,7 @@ mod tests {
         let (bytes, mut versions) = (random_bytes(600_000, 1), Vec::new());
         let before = |name: &str, bytes: &[u8]| {
             let file = space.file(name, bytes);
-            space.sent.to(Tag::of(b"a")).unwrap().similar_files(&file)
+            space.sent.to(Tag::of(b"a")).unwrap().similar_files(b"", &file)
         };
         let copy = space.note(b"a", "copy", &[&bytes[..], b"copied"].concat());
         assert_eq!(
@@ -408,7 +408,7 @@ mod tests {
             .map(|(name, bytes)| space.note(b"a", name, bytes));
         let before = |file: &Content| {
             let SimilarFiles { previous_version, parts, .. } =
-                space.sent.to(Tag::of(b"a")).unwrap().similar_files(file);
+                space.sent.to(Tag::of(b"a")).unwrap().similar_files(b"", file);
             assert_eq!(previous_version, None, "only the peer knows which of them it has");
             parts.iter().map(|part| part.content).collect::<BTreeSet<_>>()
         };
@@ -434,7 +434,7 @@ mod tests {
                 (1..).zip(&contents).map(|(number, content)| (open_source(path(number)), *content)).collect();
             for (file, content) in &rotated {
                 let SimilarFiles { like, parts, .. } =
-                    space.sent.to(Tag::of(b"a")).unwrap().similar_files(file);
+                    space.sent.to(Tag::of(b"a")).unwrap().similar_files(b"", file);
                 // The receiver looks for parts first.
                 let named = parts.first().map(|part| part.content).or(like.first().copied());
                 assert_eq!(named, Some(*content), "night {night}");
@@ -459,7 +459,7 @@ mod tests {
         let next = [&bytes[..], b"one line more"].concat();
         let file = space.file("dump-3", &next);
         let to = space.sent.to(Tag::of(b"a")).unwrap();
-        let SimilarFiles { like, parts, .. } = to.similar_files(&file);
+        let SimilarFiles { like, parts, .. } = to.similar_files(b"", &file);
         assert_eq!((like[0], parts), (latest, Vec::new()));
     }
 }

@@ -20,6 +20,7 @@ mod plan;
 mod policies;
 mod receive;
 mod report;
+mod run_cache;
 mod same_file;
 mod source;
 mod spill;
@@ -61,6 +62,7 @@ pub use receive::write::large_files::{IncomingFile, OpenPartial, OpenedObject, O
 pub use receive::write::source_space::SourceRemover;
 pub use receive::write::staged::BYTES_PER_FLUSH_MAX;
 pub use receive::write::stream_file::{StreamFile, StreamOptions};
+pub use run_cache::RunCache;
 pub use source::reread::{READS_MAX, Reread};
 pub use source::roots::{Base, Source};
 pub use source::scanner::{Filled, Limits, PACK_BYTES_MIN, Scanner};

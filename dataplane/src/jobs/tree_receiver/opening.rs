@@ -80,6 +80,7 @@ pub(super) fn open(
         rules_journal: Some(files.rules()),
         moves_journal: Some(files.moves()),
         attempt: tree.attempt,
+        file_lists: end.cache_of_receiver(&destination),
         counts: node.first_seen.changes_path(tag),
         ..Resources::default()
     };

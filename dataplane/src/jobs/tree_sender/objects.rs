@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dwcp_abi::wire::{CHUNK_BYTES, ContentId};
+use dwcp_baselines::OwnSignature;
 use dwcp_engine::{FinalCheck, Hash};
 use dwcp_fstree::{Content, DigestKind, FoundObject, OnChange, Operation, Reread, Window};
 
@@ -17,9 +18,17 @@ pub(super) struct SourceFile {
     pub(super) baseline: Option<ContentId>,
     /// Present if the file may be read again.
     pub(super) reread: Option<Box<Reread>>,
+    /// Its own signature, if a delta has needed that.
+    pub(super) signature: Option<OwnSignature>,
+    /// It has been read completely.
+    pub(super) is_read: bool,
 }
 
 impl SourceFile {
+    pub(super) const fn new(content: Arc<Content>, reread: Option<Box<Reread>>) -> Self {
+        Self { content, baseline: None, reread, signature: None, is_read: false }
+    }
+
     pub(super) fn device(&self) -> u64 {
         self.content.stamp().device
     }

@@ -117,6 +117,8 @@ kinds! {
     SpaceFreed = 72, "space_freed", Postponed;
     /// A pass could not do that, and the job continues.
     NothingFreed = 73, "nothing_freed", Postponed;
+    /// The sender has relied on the previous run, but the receiver has changed since. The job continues.
+    StaleFileList = 74, "stale_file_list", Postponed;
 
     /// An entry was left out, which is not an error.
     LeftOut = 96, "left_out", LeftOut;

@@ -127,6 +127,9 @@ pub const FEATURE_LONG_LISTS: u64 = 1 << 55;
 /// [`super::TreeOptions::KEEPS_PREFIX`], and reads [`super::AttachmentKind::Receipts`].
 pub const FEATURE_CHANGING_FILES: u64 = 1 << 62;
 
+/// Optional feature bit: this end accepts packs with a [`super::FileListHead`], and offers of files of any size.
+pub const FEATURE_FILE_LISTS: u64 = 1 << 63;
+
 /// [`Refuse`] code: there is no common version, or the dialler lacks [`PROTOCOL_FEATURES`].
 pub const REFUSE_VERSION: u16 = 1;
 

@@ -29,6 +29,7 @@ mod dictionary;
 mod entry;
 mod entry_error;
 mod entry_extensions;
+mod file_list;
 mod filter;
 mod frame;
 pub mod hello;
@@ -113,6 +114,10 @@ pub use entry_error::FailedEntry;
 pub use entry_extensions::{
     ATTRIBUTE_NAME_BYTES_MAX, AccessTime, Attribute, ContentDigest, EXTENSIONS_BYTES_MAX, EntryExtension,
     Node, NodeKind, OWNER_NAME_BYTES_MAX, OwnerName, extension_records,
+};
+pub use file_list::{
+    FILE_LIST_BYTES_MAX, FILE_LIST_HEAD_BYTES, FILE_LIST_STEP_BYTES, FileListHead, FileListStep, PackBody,
+    UNOFFERED_BYTES,
 };
 pub use filter::{
     FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, FilterAction, FilterRule, filter_rules,

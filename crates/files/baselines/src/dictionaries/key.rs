@@ -1,5 +1,5 @@
 //! The key that selects a dictionary for small files: the peer and the file name extension.
-use dwcp_abi::wire::{EntryKind, Pack, open_pack};
+use dwcp_abi::wire::{EntryKind, Pack, PackBody, open_pack};
 
 use dwcp_sys::identity::Fingerprint;
 
@@ -23,7 +23,7 @@ const ENTRIES_EXAMINED_MAX: usize = 32;
 impl Class {
     /// The class of a pack's first file, or `None` if it has no file.
     pub(super) fn of_pack(pack: &[u8]) -> Option<Self> {
-        let (_, entries) = open_pack(pack).ok()?;
+        let entries = PackBody::split(open_pack(pack).ok()?.1).ok()?.entries;
         let mut entries = Pack::new(entries).map_while(Result::ok).take(ENTRIES_EXAMINED_MAX);
         let file = entries.find(|entry| entry.header.kind == EntryKind::InlineFile)?;
         Some(Self::of_path(file.name))

@@ -132,13 +132,23 @@ fn content(request: &Request, attempt: u32) -> ContentPolicy {
     let freeing = passes::freeing(request);
     // A pass that only deletes needs no hashes.
     let compares_content = matches!(freeing, None | Some(Freeing::RemoveSources));
+    let is_skipped_by_time = tree.has(TreeOptions::SKIP_UNCHANGED) && !tree.has(TreeOptions::CHECKSUM);
+    let is_plain_update = (is_skipped_by_time || tree.has(TreeOptions::CHECKSUM))
+        && !is_dry_run
+        && !writes_volumes
+        && freeing.is_none()
+        && !tree.has(TreeOptions::IN_ORDER)
+        && !sync.has(Flag::RemoveSourceFiles);
     ContentPolicy {
         digest_kind: DigestKind::of(*tree),
         only_announces: is_dry_run,
         attaches_digests: compares_content
             && (tree.has(TreeOptions::CHECKSUM) || sync.has(Flag::ListDigests)),
         verified_bytes: if is_dry_run { sync.digest_bytes() } else { None },
-        is_skipped_by_time: tree.has(TreeOptions::SKIP_UNCHANGED) && !tree.has(TreeOptions::CHECKSUM),
+        is_skipped_by_time,
+        offers_large_files: is_plain_update && is_skipped_by_time,
+        // Each batch of a watch, which has this flag, sends other entries.
+        keeps_file_list: is_plain_update && !sync.has(Flag::NoImpliedLinks),
         offers: may_skip_files(request, attempt) && !is_dry_run,
         // No receiver can copy from a volume.
         offers_copies: !writes_volumes,

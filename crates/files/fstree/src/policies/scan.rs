@@ -114,6 +114,10 @@ pub struct ContentPolicy {
     pub(crate) is_skipped_by_time: bool,
     /// The receiver may not need a small file, so it is asked first.
     pub(crate) offers: bool,
+    /// A large file may be offered too, because its status decides whether the receiver needs it.
+    pub(crate) offers_large_files: bool,
+    /// The next run of the job will probably send the same entries, and a further attempt would change nothing else.
+    pub(crate) keeps_file_list: bool,
     /// A small file may be offered as a copy of another one.
     pub(crate) offers_copies: bool,
     /// The receiver needs every file, so chunks may precede its reply.

@@ -39,6 +39,7 @@ impl Receiver {
             return Err(TreeError::Destination(lack));
         }
         assert!(self.freeing().is_none(), "a pass that frees space must not end its job");
+        self.file_list.finish(self.writer.postponed.has_offers())?;
         self.cx.ledger.check_early_deletion();
         self.check_list()?;
         let Completion { failures, errors } = self.complete()?;

@@ -62,6 +62,10 @@ impl Postponed {
         self.objects.len()
     }
 
+    pub(crate) fn has_offers(&self) -> bool {
+        !self.offers.is_empty()
+    }
+
     pub(crate) fn takes_offers(&self) -> bool {
         self.offers.len() < OFFERS_MAX
     }

@@ -13,7 +13,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use dwcp_abi::codec::CodecError;
-use dwcp_abi::wire::{Entry, EntryKind, ErrorCode, Pack, open_pack};
+use dwcp_abi::wire::{Entry, EntryKind, ErrorCode, Pack, PackBody, open_pack};
 use dwcp_engine::Files;
 
 use super::admission::Admission;
@@ -21,6 +21,7 @@ use super::admission::Gate;
 use super::compare::offer_reply::Offered;
 use super::context::Context;
 use super::deletion::deleting::Deletion;
+use super::file_list::ReceivedList;
 use super::postponed::Due;
 use super::sync::Decider;
 use super::write::entry_bytes::{SharedPack, SharedPart};
@@ -92,6 +93,7 @@ pub struct Receiver {
     pub(super) deletion: Deletion,
     /// The stages search it, and a read error fails the job.
     pub(super) long_list: Option<Arc<LongList>>,
+    pub(super) file_list: ReceivedList,
 }
 
 impl Receiver {
@@ -189,7 +191,11 @@ impl Receiver {
         if digest.is_some() && verified != Some(self.cx.plan.digest_kind) {
             return Err(TreeError::Damaged);
         }
-        self.stage_as_pack(number, Pack::new(entries))
+        let body = PackBody::split(entries)?;
+        let Some(head) = body.head else { return self.stage_as_pack(number, Pack::new(entries)) };
+        let mut copied = Vec::new();
+        let entries = self.file_list.expand(head, body, &mut copied)?;
+        self.stage_as_pack(number, entries.iter().copied().map(Ok))
     }
 
     fn stage_as_pack<'a>(

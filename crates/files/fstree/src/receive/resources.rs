@@ -53,6 +53,8 @@ pub struct Resources {
     /// Carries the change counts to the next attempt. `--max-delete` adds a file with [`crate::DELETIONS_EXTENSION`], and a
     /// job with several passes one with [`crate::HISTORY_EXTENSION`].
     pub counts: Option<PathBuf>,
+    /// The cache from which the file lists of this peer get their names.
+    pub file_lists: Option<crate::RunCache>,
     /// The limits on memory and open files.
     pub limits: ReceiverLimits,
 }

@@ -49,6 +49,8 @@ pub(super) struct Examiner {
     pub(super) is_for_transfer: bool,
     /// Small files are offered as copies of those that the job has sent.
     pub(super) finds_duplicates: bool,
+    /// Large files are offered too.
+    pub(super) offers_large: bool,
     /// The files sent to this receiver before, for finding similar ones.
     pub(super) sent: Option<Arc<dyn SimilarityIndex>>,
     pub(super) attributes: AttributeReader,
@@ -80,6 +82,7 @@ impl Examiner {
             may_read_volumes: false,
             is_for_transfer: false,
             finds_duplicates: false,
+            offers_large: false,
             sent: None,
             attributes,
             own_files: OwnFiles::default(),
@@ -119,7 +122,7 @@ impl Examiner {
         let is_deferred = if self.plan.content.only_announces {
             self.defers_opening
         } else {
-            self.offers(name, self.inline_bytes_max)
+            self.is_for_transfer && name.offered_bytes_min <= self.inline_bytes_max
         };
         let ScanPolicies { records, content, .. } = self.plan;
         let needs_file = records.access_times
@@ -133,9 +136,12 @@ impl Examiner {
             && !needs_file
     }
 
-    /// Whether a file of this size is offered instead of sent.
-    pub(super) fn offers(&self, name: &Name, size: u64) -> bool {
-        self.is_for_transfer && (name.offered_bytes_min..=self.inline_bytes_max).contains(&size)
+    /// Whether a file is offered instead of sent.
+    pub(super) fn offers(&self, name: &Name, stat: &FileStat) -> bool {
+        let size = stat.st_size.unsigned_abs();
+        // A further offer would need a digest, as would one of a file with hard links.
+        let takes_large = self.offers_large && name.offer().is_none() && !self.is_linked(stat);
+        self.is_for_transfer && size >= name.offered_bytes_min && (size <= self.inline_bytes_max || takes_large)
     }
 
     /// Whether the job preserves the further names of this file.

@@ -4,6 +4,7 @@ mod directory;
 mod duplicates;
 mod entry;
 mod examine;
+mod file_list;
 mod name_index;
 mod offers;
 pub(crate) mod old_version;

@@ -1,4 +1,4 @@
-//! Offers of small files that the receiver may already have. A pack lists them without content, and the content follows
+//! Offers of files that the receiver may already have. A pack lists them without content, and the content follows
 //! only if the receiver requests it. All files of a pack form one offer, and several offers are in flight at once. Used
 //! by the scanner.
 //!
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 use std::sync::{Arc, Weak};
 
-use dwcp_abi::wire::OLD_VERSION_SIGNATURE_BYTES;
+use dwcp_abi::wire::{OLD_VERSION_SIGNATURE_BYTES, PATCHED_BYTES_MAX, UNOFFERED_BYTES};
 use dwcp_compression::block_sums_bytes;
 use dwcp_engine::Offers;
 use nix::dir::Type;
@@ -38,6 +38,8 @@ pub(crate) struct OfferState {
     root: Option<Arc<Root>>,
     /// The number of names that the walk has yielded.
     walked: u64,
+    /// A reply has requested a file.
+    pub(super) has_requests: bool,
     /// The latest reply has requested most of its files.
     is_mostly_missing: bool,
     /// The number of the latest offer. Offers are numbered from 1.
@@ -107,7 +109,7 @@ struct Root {
 }
 
 /// On the wire, a smaller file costs about as much as its offer.
-const BYTES_MIN: u64 = 256;
+const BYTES_MIN: u64 = UNOFFERED_BYTES;
 /// Such files are not offered among the first names of a local source, which saves a small job one RTT.
 const FIRST_NAMES: u64 = 64;
 /// The limit on files in one offer. The receiver compares an offer while the scanner fills the next one, so a tree needs
@@ -242,7 +244,11 @@ impl OfferState {
                 }
                 continue;
             }
-            offer.old_version = old_versions.remove(&index).map(Box::new);
+            self.has_requests = true;
+            // A large file is announced next, and its baseline is found then.
+            if offer.size <= PATCHED_BYTES_MAX as u64 {
+                offer.old_version = old_versions.remove(&index).map(Box::new);
+            }
             self.refused_copies += i64::from(offer.is_copy);
             let (is_first, may_repeat) = (offer.repeats == 0, offer.repeats < REPEATS_MAX);
             match offer.old_version.as_deref() {
@@ -260,6 +266,11 @@ impl OfferState {
                 _ => self.wanted.push_back(offer),
             }
         }
+    }
+
+    /// Treats all unanswered offers as if the receiver had their files, and adds those to `counts`.
+    pub(super) fn presume_held(&mut self, counts: &mut Offers) {
+        std::mem::take(&mut self.open).values().flatten().for_each(|offer| counts.held.add(offer.size));
     }
 
     /// Whether the receiver has requested most of the files that were offered as copies.

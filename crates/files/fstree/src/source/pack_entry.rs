@@ -316,7 +316,7 @@ impl Scanner {
         }
         // The catalog is unknown before the first handshake.
         let similar = self.examiner.sent.as_ref().map_or(SimilarFiles::NOTHING, |sent| {
-            object.similar.take().unwrap_or_else(|| sent.similar_files(&object.content))
+            object.similar.take().unwrap_or_else(|| sent.similar_files(item.path, &object.content))
         });
         let length = item.list.len();
         similar.push_records(item.list);

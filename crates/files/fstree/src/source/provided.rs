@@ -44,7 +44,7 @@ impl Scanner {
         let is_sent =
             !plan.content.only_announces && !plan.walk.only_shows && plan.content.verified_bytes.is_none();
         let catalog = if is_sent { self.examiner.sent.as_ref() } else { None };
-        let similar = catalog.map_or(SimilarFiles::NOTHING, |catalog| catalog.similar_files(content));
+        let similar = catalog.map_or(SimilarFiles::NOTHING, |catalog| catalog.similar_files(path, content));
         similar.push_records(&mut list);
         let flags = if self.walk.sources.all.len() == 1 { FLAG_ONLY_ENTRY } else { 0 };
         let object = self.objects + 1;

@@ -29,6 +29,14 @@ pub struct Reread {
     pub(super) reads: usize,
 }
 
+impl Reread {
+    /// The path under which the file arrives.
+    #[must_use]
+    pub fn path(&self) -> &[u8] {
+        &self.path
+    }
+}
+
 impl Scanner {
     /// Returns a pack that announces the file's current size and mtime, and the new object.
     ///

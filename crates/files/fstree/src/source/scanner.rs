@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{
-    Attribute, COMPONENTS_MAX, EXTENSIONS_BYTES_MAX, EntryHeader, ErrorCode, FLAG_MOUNTED, NAME_BYTES_MAX,
+    Attribute, COMPONENTS_MAX, EXTENSIONS_BYTES_MAX, EntryHeader, ErrorCode, FILE_LIST_HEAD_BYTES, FLAG_MOUNTED, NAME_BYTES_MAX,
     WARNING_NAME, check_name,
 };
 use dwcp_engine::Offers;
@@ -24,6 +24,7 @@ use dwcp_outcome::{Cause, CauseKind};
 use super::duplicates::Duplicates;
 use super::entry::{Entry, Subject};
 use super::examine::Examiner;
+use super::file_list::SentList;
 use super::offers::OfferState;
 use super::pack_entry::Visited;
 use super::read_ahead::ReadAhead;
@@ -39,6 +40,7 @@ use crate::metadata::dir_metadata::DirMetadata;
 use crate::metadata::xattr::AttributeReader;
 use crate::paths::temp_name::split;
 use crate::plan::ScanPlan;
+use crate::run_cache::RunCache;
 
 /// The limits of a scan.
 #[derive(Debug, Clone, Copy)]
@@ -104,6 +106,10 @@ pub struct Scanner {
     /// Sent files that have further names.
     pub(crate) seen: SeenFiles,
     pub(super) offering: OfferState,
+    /// Set if the receiver keeps the job's file list.
+    file_list: Option<SentList>,
+    /// The receiver accepts offers of large files.
+    may_offer_large: bool,
     pub(super) duplicates: Duplicates,
     /// The header of the source directory whose contents are sent, once it has been packed.
     pub(crate) root_header: Option<EntryHeader>,
@@ -128,6 +134,9 @@ pub struct Scanner {
 /// The smallest buffer for a pack: twice the longest name and text, plus the largest optional records.
 pub const PACK_BYTES_MIN: usize = (16 << 10) + EXTENSIONS_BYTES_MAX;
 
+/// This many large files, and those that have been examined with them, are announced without an offer, which saves an RTT.
+/// The others are offered, because only a few announced files can be open at a time.
+const ANNOUNCED_FIRST: u64 = 16;
 /// The number of hard-linked files that are tracked in memory. Further ones spill to a file.
 const SEEN_FILES_MAX: usize = 1 << 18;
 /// Memory for the names of these files. Further names spill to a file.
@@ -164,6 +173,8 @@ impl Scanner {
             objects: 0,
             seen: SeenFiles::new(SEEN_FILES_MAX, SEEN_MEMORY_MAX),
             offering: OfferState::new(&policies),
+            file_list: None,
+            may_offer_large: false,
             duplicates: Duplicates::default(),
             root_header: None,
             sent_files,
@@ -269,6 +280,45 @@ impl Scanner {
         self
     }
 
+    /// Uses what a receiver with [`dwcp_abi::wire::hello::FEATURE_FILE_LISTS`] accepts. `cache` has what the job's previous
+    /// run has sent. Call this before the first pack, and [`Scanner::save_file_list`] after the last.
+    pub fn use_file_lists(&mut self, cache: Option<RunCache>, attempt: u32) {
+        let content = self.examiner.plan.content;
+        self.may_offer_large = content.offers_large_files;
+        if content.keeps_file_list {
+            self.file_list = cache.map(|cache| SentList::open(cache, attempt));
+        }
+    }
+
+    /// Stores the file list for the next run.
+    pub fn save_file_list(&mut self) {
+        if let Some(list) = self.file_list.take() {
+            list.save(self.offering.has_requests);
+        }
+    }
+
+    /// Replaces the entries that the previous run has sent by references. Call this for each pack, in order. If no offer
+    /// differs from that run's, this ends the scan without waiting for the replies, and the receiver checks that decision.
+    pub fn refer_to_file_list(&mut self, pack: &mut ScatteredPack, filled: &mut Filled) {
+        // A pack without new entries is not sent.
+        let (Some(list), 1..) = (&mut self.file_list, filled.entries) else { return };
+        let references = list.shorten(pack, filled.offers.offer_id);
+        let ends_early = self.is_walked
+            && self.held.is_none()
+            && self.offering.is_open()
+            && !self.offering.has_requests
+            && list.expects_no_requests();
+        if ends_early {
+            self.offering.presume_held(&mut filled.offers);
+            filled.end = true;
+        }
+        references.prepend_to(pack, ends_early);
+        filled.length = pack.length();
+        if filled.offers != Offers::default() {
+            filled.offers.pack_bytes = filled.length as u64;
+        }
+    }
+
     /// Sets whether a small file is offered as a copy if the job has sent its content.
     pub fn may_offer_copies(&mut self, is_enabled: bool) {
         self.examiner.finds_duplicates =
@@ -289,8 +339,8 @@ impl Scanner {
     }
 
     /// Compares later large files with the files sent to this receiver before, under any name.
-    pub fn compare_with(&mut self, sent: Option<impl SimilarityIndex + 'static>) {
-        self.examiner.sent = sent.map(|sent| Arc::new(sent) as _);
+    pub fn compare_with(&mut self, sent: Option<Arc<dyn SimilarityIndex>>) {
+        self.examiner.sent = sent;
     }
 
     /// Handles the receiver's reply to an offer, in the format of [`dwcp_abi::wire::OfferReply`].
@@ -346,6 +396,7 @@ impl Scanner {
                 Visited::Object(object) => {
                     bytes_left = bytes_left.saturating_sub(object.size);
                     filled.objects.push(object);
+                    self.examiner.offers_large = self.may_offer_large && self.objects >= ANNOUNCED_FIRST;
                 }
                 Visited::Again(demand) => {
                     self.examine_again(&mut entry, demand);
@@ -477,7 +528,8 @@ impl Scanner {
     /// creates nothing and omits the entry.
     fn begin(&self, bytes_max: usize) -> ScatteredPack {
         assert!(bytes_max >= PACK_BYTES_MIN, "a pack needs {PACK_BYTES_MIN} bytes");
-        let mut pack = ScatteredPack::new(self.examiner.plan.content.digest_kind, bytes_max);
+        let head_bytes = if self.file_list.is_some() { FILE_LIST_HEAD_BYTES } else { 0 };
+        let mut pack = ScatteredPack::new(self.examiner.plan.content.digest_kind, bytes_max - head_bytes);
         if !self.examiner.plan.content.only_announces
             && let Some(root_header) = self.root_header
         {

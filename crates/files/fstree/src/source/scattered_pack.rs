@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::sync::OnceLock;
 
-use dwcp_abi::codec::CodecError;
-use dwcp_abi::wire::{EntryHeader, PACK_DIGEST_BYTES, PackWriter};
+use dwcp_abi::codec::{CodecError, Encoded as _, Reader};
+use dwcp_abi::wire::{Entry, EntryHeader, PACK_DIGEST_BYTES, PackWriter};
 use dwcp_sys::arena::Slice;
 use dwcp_sys::payload_counters::{COPIED, copy_payload};
 
@@ -66,15 +66,53 @@ impl ScatteredPack {
         self.own.extend_from_slice(content);
         PackWriter::encode_in_place(header, name, extra, &mut self.own[start..])
             .inspect_err(|_| self.own.truncate(start))?;
-        if let Some(Part::Own(last)) = self.parts.last_mut()
-            && last.end == start
-        {
-            last.end += length;
-        } else {
-            self.parts.push(Part::Own(start..start + length));
-        }
+        self.push_own(start);
         self.count_entry(length);
         Ok(())
+    }
+
+    /// Appends the bytes of `own` from `start` on.
+    fn push_own(&mut self, start: usize) {
+        match self.parts.last_mut() {
+            Some(Part::Own(last)) if last.end == start => last.end = self.own.len(),
+            _ => self.parts.push(Part::Own(start..self.own.len())),
+        }
+    }
+
+    /// Shows each entry to `is_removed`, which must keep those with the content of a file. The removed ones still count in
+    /// [`ScatteredPack::entries`], because the receiver restores them.
+    pub(super) fn remove_entries(&mut self, mut is_removed: impl FnMut(&Entry<'_>) -> bool) {
+        let own = std::mem::take(&mut self.own);
+        for part in std::mem::take(&mut self.parts) {
+            let mut rest = match &part {
+                Part::Own(range) => &own[range.clone()],
+                Part::Shared(slice) => &slice[..],
+            };
+            let mut reader = Reader::new(rest);
+            while let Ok(entry) = Entry::read(&mut reader) {
+                let bytes;
+                (bytes, rest) = rest.split_at(rest.len() - reader.remaining());
+                if is_removed(&entry) {
+                    self.entries_bytes -= bytes.len();
+                } else if matches!(part, Part::Own(_)) {
+                    self.own.extend_from_slice(bytes);
+                    self.push_own(self.own.len() - bytes.len());
+                }
+            }
+            assert!(rest.is_empty(), "each entry was validated when it was added");
+            if matches!(part, Part::Shared(_)) {
+                self.parts.push(part);
+            }
+        }
+        self.digest.take();
+    }
+
+    /// Puts bytes before the entries. The caller has left room for them.
+    pub(super) fn prepend(&mut self, bytes: &[u8]) {
+        self.parts.insert(0, Part::Own(self.own.len()..self.own.len() + bytes.len()));
+        self.own.extend_from_slice(bytes);
+        self.entries_bytes += bytes.len();
+        self.digest.take();
     }
 
     /// Appends an encoded entry without copying it.
@@ -139,7 +177,7 @@ impl ScatteredPack {
         if self.entries == 0 { 0 } else { PACK_DIGEST_BYTES + self.entries_bytes }
     }
 
-    /// The bytes after the digest, in order. Each part consists of whole entries.
+    /// The bytes after the digest, in order. Each part consists of whole entries, or is the pack's references to a file list.
     pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
         self.parts.iter().map(|part| self.bytes_of(part))
     }

@@ -8,8 +8,8 @@ use crate::storage::content::Content;
 
 /// Finds files that were sent to the receiver earlier and resemble a new one.
 pub trait SimilarityIndex: Debug + Send + Sync {
-    /// Finds baseline candidates for a file. This may read part of the file.
-    fn similar_files(&self, file: &Content) -> SimilarFiles;
+    /// Finds baseline candidates for a file that arrives under `path`. This may read part of the file.
+    fn similar_files(&self, path: &[u8], file: &Content) -> SimilarFiles;
 }
 
 /// Files sent to a peer that may serve as baselines for a new file.

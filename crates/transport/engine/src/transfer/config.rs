@@ -26,6 +26,8 @@ pub struct Config {
     pub objects_max: u32,
     /// Slots for jobs of this worker, in both directions; `jobs.rs` divides them.
     pub jobs_max: usize,
+    /// Neither this node nor its peer can restart, so a peer's fetch never starts twice.
+    pub is_temporary: bool,
     /// How long a job waits for a lane or for the peer's reply, in nanoseconds.
     pub timeout: Time,
 }
@@ -51,6 +53,7 @@ impl Config {
             packs_max: 1,
             objects_max: 1,
             jobs_max: 8,
+            is_temporary: false,
             timeout: 60_000_000_000,
         }
     }

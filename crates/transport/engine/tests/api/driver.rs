@@ -37,6 +37,7 @@ pub(crate) fn config(buffers: u32, worker: u16, workers: u16) -> Config {
         packs_max: 4,
         objects_max: 4,
         jobs_max: 8,
+        is_temporary: false,
         timeout: 30 * SECOND,
     }
 }

@@ -49,6 +49,16 @@ impl Memory {
         Self { is_confirmed_here: true, ..self }
     }
 
+    /// The directory for the caches of a job with these roots. There is none if the job would copy or delete its own cache.
+    #[must_use]
+    pub fn cache_directory(&self, roots: &[crate::roots::JobRoot]) -> Option<PathBuf> {
+        let contains_it = |root: &crate::roots::JobRoot| root.canonical().is_ok_and(|tree| self.is_inside(&tree));
+        if roots.iter().any(contains_it) {
+            return None;
+        }
+        Some(self.directory.as_ref()?.join("cache"))
+    }
+
     /// The facts in a file. A file that this account cannot have written counts as empty.
     pub(super) fn read(&self, name: &str) -> io::Result<Vec<Fact>> {
         let Some(directory) = &self.directory else { return Ok(Vec::new()) };

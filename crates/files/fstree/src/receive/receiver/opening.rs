@@ -8,6 +8,7 @@ use crate::receive::admission::Gate;
 use crate::receive::context::Context;
 use crate::receive::deletion::deleting::Deletion;
 use crate::receive::deletion::protection::Protection;
+use crate::receive::file_list::ReceivedList;
 use crate::receive::ledger::Ledger;
 use crate::receive::placer::Placer;
 use crate::receive::resources::Resources;
@@ -48,7 +49,8 @@ impl Receiver {
         let mut writer = Writer::open(&mut cx, placer, search, &mut resources)?;
         // This consumes the previous attempt's file, so nothing may fail after it.
         writer.placer.resume_counts(&mut cx, resources.counts);
-        Ok(Self { cx, gate, decider, writer, deletion: Deletion::new(boundary), long_list })
+        let file_list = ReceivedList::new(resources.file_lists);
+        Ok(Self { cx, gate, decider, writer, deletion: Deletion::new(boundary), long_list, file_list })
     }
 }
 

@@ -28,7 +28,7 @@ use crate::storage::file_system::FileSystem;
 use crate::storage::stamp::FileStamp;
 
 impl Examination<'_> {
-    /// Examines a small file by its status alone, because most files of a repeated transfer are never read. As in
+    /// Examines a file by its status alone, because most files of a repeated transfer are never read. As in
     /// rsync, an unreadable file is then an error only if its content is needed. Returns `None` if it must be opened.
     pub(super) fn by_status(&self) -> Option<Examined> {
         let examiner = self.examiner;
@@ -46,7 +46,7 @@ impl Examination<'_> {
         let payload = if examiner.plan.content.only_announces {
             (size <= examiner.inline_bytes_max && !examiner.is_linked(&stat)).then_some(Payload::Unopened)
         } else {
-            examiner.offers(self.name, size).then_some(Payload::Offered)
+            examiner.offers(self.name, &stat).then_some(Payload::Offered)
         };
         let mut examined = without_records(stat, Body::File(payload?));
         examiner.push_owners(&stat, &mut examined.records.list);
@@ -90,7 +90,7 @@ impl Examination<'_> {
         arena: &mut Arena,
     ) -> Result<Option<Payload>, EntryError> {
         let examiner = self.examiner;
-        if examiner.offers(self.name, stat.st_size.unsigned_abs()) && self.offer(file, stat, list) {
+        if examiner.offers(self.name, stat) && self.offer(file, stat, list) {
             return Ok(Some(Payload::Offered));
         }
         Ok(self.read_inline(file, stat, list, arena)?.map(Payload::Inline))
@@ -157,7 +157,7 @@ impl Examination<'_> {
             return Ok(Payload::Readable);
         }
         Ok(Payload::Object(Box::new(Object {
-            similar: examiner.sent.as_ref().map(|sent| sent.similar_files(&content)),
+            similar: examiner.sent.as_ref().map(|sent| sent.similar_files(self.path, &content)),
             content: Arc::new(content),
             file,
             is_sparse,

@@ -52,6 +52,8 @@ pub(super) struct SendJob {
     pub(super) filling: bool,
     pub(super) scanned: bool,
     pub(super) packs_filled: u64,
+    /// Those of them that consist of offers. They take little of the path's window.
+    pub(super) light_packs: u64,
     pub(super) packs_open: u32,
     /// The number of filled packs that were worth delegating.
     pub(super) large_packs: u64,

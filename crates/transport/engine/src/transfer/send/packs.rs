@@ -6,7 +6,7 @@
 //! retransmits lost requests and replies.
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{FrameKind, OfferReply, TreeOptions};
+use dwcp_abi::wire::{EARLY_PACKS_MAX, FrameKind, OfferReply, TreeOptions};
 
 use super::SendSide;
 use super::job::Stage;
@@ -35,12 +35,14 @@ impl SendSide {
         let speculative_packs_max = cx.peers.speculative_packs_max(job.peer);
         let Some(send) = self.jobs.get_mut(&job).asserted() else { return };
         // A peer's fetch may start twice with the same ID, and the packs of the two runs must not be confused.
-        let first = send.attempt == 1 && job.owner == Owner::Local;
+        let first = send.attempt == 1 && (job.owner == Owner::Local || cx.config.is_temporary);
         // A job that compares files waits for a lane, whose path decides whether its offers ask for deltas.
         let may_offer =
             send.options.has(TreeOptions::SKIP_UNCHANGED) || send.options.has(TreeOptions::CHECKSUM);
         let is_connected = cx.peers.get(job.peer).is_some_and(|peer| peer.total_lanes() > 0);
-        let early = first && send.packs_filled < speculative_packs_max && (is_connected || !may_offer);
+        let has_room =
+            send.packs_filled - send.light_packs < speculative_packs_max && send.packs_filled < EARLY_PACKS_MAX;
+        let early = first && has_room && (is_connected || !may_offer);
         let has_capacity =
             send.packs_open < limits.0 && send.objects.len() < limits.1 && (send.accepted || early);
         if send.filling || !has_capacity {
@@ -83,6 +85,7 @@ impl SendSide {
         send.counts.bytes_total += bytes;
         let (announced, offered) = (objects.len() as u64, core::mem::take(&mut send.only_offered));
         send.objects_found += announced;
+        send.light_packs += u64::from(offered > 0 && bytes < LIGHT_BYTES_MAX);
         let numbers: Vec<u64> = objects.iter().map(|found| found.object).collect();
         for found in objects {
             send.counts.bytes_total += found.size;
@@ -219,3 +222,5 @@ impl SendSide {
 /// The number of packs that a job may have, whatever the other jobs hold. After each acknowledgement, the job tries to
 /// fill another pack.
 const PACKS_RESERVED: u32 = 4;
+/// A pack of offers has at most this much content from tiny files.
+const LIGHT_BYTES_MAX: u64 = 16 << 10;
