@@ -23,7 +23,7 @@ use crate::guests::GuestThread;
 use crate::link::{Event, HEARTBEAT_INTERVAL, LinkEnd};
 use crate::message::{LaneOffer, Listen, Message, Peer, Prepare, Prepared};
 use crate::relay::Target;
-use crate::{Failure, NamedPaths, Node, Rings, Setup, confinement, home, join, storage_concurrency};
+use crate::{Failure, NamedPaths, Node, Rings, Setup, confinement, home, is_empty_destination, join, storage_concurrency};
 
 /// Serves the near end on standard input and output. `arguments` are the options of a forced command, or
 /// [`crate::HOME_OPTION`].
@@ -155,7 +155,11 @@ async fn prepare(
         let failed = |error| Failure::general(format!("cannot store the confirmation {token}: {error}"));
         Memory::of_user().confirm(token).map_err(failed)?;
     }
+    let is_confined = confinement.is_some();
     let paths = NamedPaths::resolve(request, confinement, home)?;
+    // The paths of a confined client are not those of this host.
+    let is_destination_empty =
+        !is_confined && paths.write.first().is_some_and(|destination| is_empty_destination(destination.as_path()));
     let offer = request.attached.filter(|offer| Node::accepts(*offer));
     // Attached lanes do not pass through loopback.
     let needs_no_port = offer.is_some() && request.listen == Listen::Loopback;
@@ -180,6 +184,9 @@ async fn prepare(
         rings.enable_notes();
     }
     node.set_peer_open_files(request.open_files);
+    if request.is_destination_empty {
+        node.note_empty_destination();
+    }
     let (new_lanes, lanes) = mpsc::channel(WAITING_LANES_MAX);
     if offer.is_some() {
         // Without this socket, the near end uses only its first ssh connection.
@@ -203,6 +210,7 @@ async fn prepare(
         open_files: Some(dwcp_sys::limits::open_files()),
         heartbeat_ms: request.heartbeat_ms,
         guest_protocol: guests.as_ref().map(|_| dwcp_vm::libvirt::PROTOCOL),
+        is_destination_empty,
     };
     link.send(Message::Prepared(prepared)).await;
     Ok(Host { node, rings, offer, lanes, guests })

@@ -4,6 +4,7 @@
 mod confinement;
 mod descriptor_table;
 mod directory;
+mod empty_destination;
 mod failure;
 mod guests;
 mod home;
@@ -22,6 +23,7 @@ pub mod storage_concurrency;
 pub use descriptor_table::grow_descriptor_table;
 pub use directory::protecting_rules;
 pub use dwcp_dataplane::sync_node::Providers;
+pub use empty_destination::is_empty_destination;
 pub use failure::Failure;
 pub use home::HOME_OPTION;
 pub use host::{NO_TERMINAL, SUBCOMMAND, serve};

@@ -79,6 +79,9 @@ pub struct Prepare {
     /// Identifies the destination of a pull, so that the node can tell the jobs that read one source apart.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub counterpart: String,
+    /// The destination of a pull is missing or empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_destination_empty: bool,
     /// Tokens of refusals that the user has accepted with `dwcp confirm`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub confirmed: Vec<String>,
@@ -162,6 +165,9 @@ pub struct Prepared {
     /// The version of the requests of `dwcp vm`. A confined node reports none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guest_protocol: Option<u32>,
+    /// The destination of a push is missing or empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_destination_empty: bool,
 }
 
 /// A temporary node's only peer.

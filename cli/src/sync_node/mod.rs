@@ -8,7 +8,6 @@
 //!
 //! For two local paths, both nodes run in the command's process. [`dwcp_sync_node`] has the node and the far end.
 mod backlog;
-mod empty_destination;
 mod held_errors;
 mod job;
 mod jobs;
@@ -67,6 +66,8 @@ pub(crate) struct Access {
     pub(crate) write: Vec<OsString>,
     /// Identifies this host and the local destination of a pull.
     pub(crate) counterpart: String,
+    /// The local destination of a pull is missing or empty.
+    pub(crate) is_destination_empty: bool,
     /// The sources are writable too, for `--remove-source-files`.
     pub(crate) removes_sources: bool,
     /// The user has chosen the number of lanes.

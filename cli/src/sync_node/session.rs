@@ -11,13 +11,12 @@ use dwcp_abi::wire::hello::OLDEST_PEER;
 use dwcp_api::{CauseKind, PathText};
 use dwcp_sync_node::link::MessageSender;
 use dwcp_sync_node::message::{LaneOffer, Listen, Message, Peer, Prepare, Route};
-use dwcp_sync_node::{NamedPaths, Node, Setup, storage_concurrency};
+use dwcp_sync_node::{NamedPaths, Node, Setup, is_empty_destination, storage_concurrency};
 use dwcp_sys::roots::memory::Memory;
 use dwcp_vm::libvirt::{PROTOCOL, Response};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::backlog::Backlog;
-use super::empty_destination::is_empty_destination;
 use super::jobs::{self, Activity, Submission};
 use super::lanes::{Answers, Lanes};
 use super::node_error;
@@ -87,6 +86,7 @@ impl SessionSetup {
             always_compresses: access.always_compresses,
             prints_notes: context.prints_notes(),
             counterpart: access.counterpart.clone(),
+            is_destination_empty: access.is_destination_empty,
             // If the tokens cannot be read, the far end repeats its refusal.
             confirmed: login.and_then(|_| Memory::of_user().relayed_tokens().ok()).unwrap_or_default(),
         };
@@ -213,6 +213,9 @@ async fn serve_remote(
         return Err(no_guests(&shell.host(), prepared.guest_protocol));
     }
     near.set_peer_open_files(prepared.open_files);
+    if prepared.is_destination_empty {
+        near.note_empty_destination();
+    }
     let peer = peer(&peer_name(&shell.host()), &prepared.fingerprint, Route::Direct);
     let responses = watch::Sender::default();
     let started = Started {

@@ -47,7 +47,7 @@ pub struct Temporary {
     pub local_sources: Option<Arc<LocalSources>>,
     /// The peer's limit on open files, once it has reported one.
     pub peer_open_files: OnceLock<u64>,
-    /// The destination of a local copy was empty, and no job has started since. Relaxed is enough, because either
+    /// The destination was empty, and no job has started since. Relaxed is enough, because either
     /// value gives a correct transfer.
     pub is_destination_empty: AtomicBool,
 }

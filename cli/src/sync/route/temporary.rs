@@ -62,7 +62,9 @@ async fn start_pull(
     let read = sources.iter().chain(&directories).cloned().map(OsString::from_vec).collect();
     let destination = absolute(destination)?;
     let counterpart = crate::sync::earlier_runs::counterpart(&destination);
-    let pair = start_pair(context, job, Access { read, counterpart, ..Access::default() }).await?;
+    let is_destination_empty = dwcp_sync_node::is_empty_destination(destination.as_path());
+    let access = Access { read, counterpart, is_destination_empty, ..Access::default() };
+    let pair = start_pair(context, job, access).await?;
     let answered = pair.read_paths();
     let mut expanded = answered[..answered.len().saturating_sub(directories.len())].to_vec();
     let arrival = if expands_first { Arrival::KeptPath } else { Arrival::LastComponent };

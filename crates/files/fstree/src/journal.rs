@@ -112,9 +112,7 @@ impl Journal {
 }
 
 fn hash(path: &[u8]) -> PathHash {
-    let mut hash = PathHash::default();
-    blake3::Hasher::new().update(path).finalize_xof().fill(&mut hash);
-    hash
+    dwcp_compression::content_id(path).0
 }
 
 fn key(hash: PathHash) -> Key {

@@ -22,6 +22,8 @@ records! {
         pub offset: u32,
         /// The number of the offer to which the copied [`EntryKind::Offered`] entries belong.
         pub offer_id: u64,
+        /// The job offers nothing, so the list has the files that it sends.
+        pub lists_all_files: bool,
         /// The sender has ended its scan without the replies to its offers. If the receiver has requested any file in
         /// this attempt, it must end the attempt with [`super::CauseKind::StaleFileList`].
         pub expects_no_requests: bool,
@@ -43,7 +45,7 @@ records! {
 }
 
 /// Bytes of a [`FileListHead`].
-pub const FILE_LIST_HEAD_BYTES: usize = 1 + 16 + 4 + 8 + 1 + super::CONTENT_ID_BYTES + 4;
+pub const FILE_LIST_HEAD_BYTES: usize = 1 + 16 + 4 + 8 + 1 + 1 + super::CONTENT_ID_BYTES + 4;
 
 /// Bytes of a [`FileListStep`]. Every entry is longer.
 pub const FILE_LIST_STEP_BYTES: usize = 4 + 4 + 4;
@@ -89,17 +91,18 @@ impl<'a> PackBody<'a> {
 impl Entry<'_> {
     /// The form in which a file list has this entry, if it has it. Every offer there has the number 1.
     #[must_use]
-    pub fn listed(&self) -> Option<Self> {
+    pub fn listed(&self, lists_all_files: bool) -> Option<Self> {
         let flags = self.header.flags & !FLAG_CHANGED;
         let header = EntryHeader { kind: EntryKind::Offered, flags, object: 1, ..self.header };
         let offer = Self { header, content: &[], ..*self };
         match self.header.kind {
             EntryKind::Offered => Some(offer),
-            EntryKind::InlineFile => (self.header.size < UNOFFERED_BYTES).then_some(offer),
+            EntryKind::InlineFile => (lists_all_files || self.header.size < UNOFFERED_BYTES).then_some(offer),
+            EntryKind::Object => lists_all_files.then_some(offer),
             // Every pack repeats the source directory's entry, which would interrupt the copies.
             EntryKind::Directory => (!self.name.is_empty()).then_some(*self),
             EntryKind::DirectoryFinal | EntryKind::Symlink | EntryKind::HardLink | EntryKind::Special => Some(*self),
-            EntryKind::Object | EntryKind::Patched | EntryKind::Failed | EntryKind::StreamEnd => None,
+            EntryKind::Patched | EntryKind::Failed | EntryKind::StreamEnd => None,
         }
     }
 }

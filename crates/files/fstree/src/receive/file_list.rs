@@ -66,7 +66,7 @@ impl ReceivedList {
         for entry in literal {
             entries.push(entry?);
         }
-        self.keep(head.offset, &entries);
+        self.keep(head, &entries);
         Ok(entries)
     }
 
@@ -85,14 +85,14 @@ impl ReceivedList {
     }
 
     /// Writes a pack's part of the new list. Packs arrive in any order, and some of them twice.
-    fn keep(&mut self, offset: u32, entries: &[Entry<'_>]) {
+    fn keep(&mut self, head: FileListHead, entries: &[Entry<'_>]) {
         let Some((cache, file)) = &self.new else { return };
         let mut listed = Vec::new();
         for entry in entries {
-            append_listed(entry, &mut listed);
+            append_listed(entry, head.lists_all_files, &mut listed);
         }
-        if u64::from(offset) + listed.len() as u64 <= FILE_LIST_BYTES_MAX.into()
-            && let Err(error) = file.write_all_at(&listed, offset.into())
+        if u64::from(head.offset) + listed.len() as u64 <= FILE_LIST_BYTES_MAX.into()
+            && let Err(error) = file.write_all_at(&listed, head.offset.into())
         {
             cache.report(&error);
             self.new = None;
@@ -112,8 +112,8 @@ impl ReceivedList {
 }
 
 /// Appends the [listed form](Entry::listed) of a valid entry, if it has one, and returns its bytes.
-pub(crate) fn append_listed<'a>(entry: &Entry<'_>, list: &'a mut Vec<u8>) -> Option<&'a [u8]> {
-    let (listed, start) = (entry.listed()?, list.len());
+pub(crate) fn append_listed<'a>(entry: &Entry<'_>, lists_all_files: bool, list: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+    let (listed, start) = (entry.listed(lists_all_files)?, list.len());
     // The length of the records is there even if they are empty, as long as the flag is set.
     list.resize(start + PackWriter::content_offset(listed.name, &[0]) + listed.extra.len() + listed.content.len(), 0);
     let length = listed.encode(&mut list[start..]).unwrap_or(0);

@@ -25,6 +25,7 @@ pub(super) struct SentList {
     new_bytes: u32,
     /// The receiver has requested files although the source was unchanged, and may do so in every run.
     is_doubted: bool,
+    has_offers: bool,
     /// This run has offered a file that the previous one has not.
     has_new_offers: bool,
 }
@@ -48,15 +49,15 @@ pub(super) struct References {
 
 impl SentList {
     /// Only a first attempt refers to the previous list. A later one sends all entries, and so replaces a list that has proved
-    /// wrong.
-    pub(super) fn open(cache: RunCache, attempt: u32) -> Self {
+    /// wrong. A job without offers has an empty destination, whose host has probably lost its list too.
+    pub(super) fn open(cache: RunCache, attempt: u32, has_offers: bool) -> Self {
         let bytes = cache.read(CACHE_BYTES_MAX);
         let (key, is_doubted, old) = match bytes.split_first_chunk() {
-            Some((key, [doubt, old @ ..])) if attempt == 1 => (*key, *doubt != 0, OldList::decode(old)),
+            Some((key, [doubt, old @ ..])) if attempt == 1 && has_offers => (*key, *doubt != 0, OldList::decode(old)),
             Some((key, _)) => (*key, attempt > 1, OldList::default()),
             None => (random_key(), false, OldList::default()),
         };
-        Self { cache, key, old, new: Vec::new(), new_bytes: 0, is_doubted, has_new_offers: false }
+        Self { cache, key, old, new: Vec::new(), new_bytes: 0, is_doubted, has_offers, has_new_offers: false }
     }
 
     /// Whether the receiver will probably request none of the files that have been offered so far.
@@ -93,6 +94,7 @@ impl SentList {
             key: self.key,
             offset,
             offer_id,
+            lists_all_files: !self.has_offers,
             expects_no_requests: false,
             copied: content_id(&copied),
             steps: steps.len() as u32,
@@ -102,12 +104,12 @@ impl SentList {
 
     /// Appends the listed form of an entry. Returns its offset in the old list and its bytes, if a reference can replace it.
     fn add<'a>(&mut self, entry: &Entry<'_>, listed: &'a mut Vec<u8>) -> Option<(u32, &'a [u8])> {
-        let bytes = append_listed(entry, listed)?;
+        let bytes = append_listed(entry, !self.has_offers, listed)?;
         let seed = u128::from_le_bytes(self.key) as u64;
         let fingerprint = quick_hash(bytes, seed) << LENGTH_BITS | bytes.len() as u64;
         self.new.push(fingerprint);
-        // The listed form of such a file lacks its content.
-        if entry.header.kind == EntryKind::InlineFile {
+        // The listed form of such a file is an offer.
+        if matches!(entry.header.kind, EntryKind::InlineFile | EntryKind::Object) {
             self.old.skip(fingerprint);
             return None;
         }

@@ -286,7 +286,7 @@ impl Scanner {
         let content = self.examiner.plan.content;
         self.may_offer_large = content.offers_large_files;
         if content.keeps_file_list {
-            self.file_list = cache.map(|cache| SentList::open(cache, attempt));
+            self.file_list = cache.map(|cache| SentList::open(cache, attempt, content.offers));
         }
     }
 

@@ -31,7 +31,7 @@ use crate::destination::files::remove;
 use crate::destination::folding::ignores_case;
 use crate::destination::target::{Destination, Root};
 use crate::error::{EntryError, TreeError, refused};
-use crate::folded_names::{fold, is_exact};
+use crate::folded_names::fold;
 use crate::journal::Journal;
 use crate::metadata::{kind_of, mode};
 use crate::paths::beneath::{Links, open_directory, open_inside};
@@ -388,7 +388,7 @@ impl BackupTree {
     /// Reserves the name of a backup if another backup could get it.
     fn note_backup(&mut self, to: &Directory, path: &[u8], suffix: &[u8]) {
         // A backup directory on another file system may fold two names that the destination tells apart.
-        if self.place.is_some() && !is_exact(to) {
+        if self.place.is_some() && !to.is_exact() {
             self.journal.insert(&Taken::SimilarBackup.record(&[path, suffix].concat()));
         }
         // Otherwise only a repeated suffix lets the backups of two paths meet.

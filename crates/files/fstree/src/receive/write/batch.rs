@@ -131,18 +131,23 @@ impl Batch {
         self.file_systems.iter().any(|(known, _)| *known == volume)
     }
 
-    /// Waits until every entry is written, and makes it durable. If `names` is given, it then gives the entries their
-    /// final names, in each directory up to the first one for which that fails.
+    /// Waits until every entry is written, and makes it durable. If `names` is given, it then [places](Self::place)
+    /// the entries.
     pub(super) fn run(&mut self, names: Option<&TemporaryNames>) {
         for (file, written) in self.files.iter_mut().zip(self.queue.finish()) {
             (file.state, file.unapplied) = written;
             file.is_renamed_link = file.bytes.is_none() && matches!(file.state, State::Named);
         }
         self.flush();
-        if self.failure.is_some() {
-            return;
+        if let Some(names) = names
+            && self.failure.is_none()
+        {
+            self.place(names);
         }
-        let Some(names) = names else { return };
+    }
+
+    /// Gives the flushed entries their final names, in each directory up to the first one for which that fails.
+    fn place(&mut self, names: &TemporaryNames) {
         // The kernel locks a directory for each rename, so one thread takes all of its entries.
         let mut directories: Vec<Vec<&mut StagedFile>> = Vec::new();
         let mut indexes = HashMap::new();
@@ -208,9 +213,9 @@ impl Batch {
             self.discard(replacing.names);
             return Err(errno);
         }
-        if replacing.plan.naming.backs_up && !replacing.waiting.is_delaying && !replacing.plan.naming.in_order
-        {
-            self.back_up(replacing);
+        let naming = replacing.plan.naming;
+        if naming.backs_up && !replacing.waiting.is_delaying && !naming.in_order && self.back_up(replacing) {
+            self.place(replacing.names);
         }
         let (mut result, mut space) = (Ok(()), NameBuffer::new());
         for file in &mut self.files {
@@ -280,16 +285,21 @@ impl Batch {
     }
 
     /// Makes all backups before the first rename, so that one flush covers them. If a backup fails, the rename retries
-    /// it and reports the error.
-    fn back_up(&self, replacing: &mut RenameContext<'_>) {
-        let mut space = NameBuffer::new();
-        for file in self.files.iter().filter(|file| matches!(file.state, State::Named)) {
-            let temporary = replacing.names.inline(file.number, &mut space);
-            let (path, leaf) =
-                (&self.names[file.path.0..file.path.1], &self.names[file.path.1..file.leaf_end]);
-            let old = Existing { directory: file.directory.as_fd(), leaf, path };
-            drop(replacing.backups.before_replace(old, Some(temporary)));
+    /// it and reports the error. Returns whether all entries have durable backups, so that only their renames are left.
+    fn back_up(&self, replacing: &mut RenameContext<'_>) -> bool {
+        let (mut space, mut is_complete) = (NameBuffer::new(), true);
+        for file in &self.files {
+            is_complete &= !file.is_renamed_link && !matches!(file.state, State::Unnamed { .. });
+            if matches!(file.state, State::Named) {
+                let temporary = replacing.names.inline(file.number, &mut space);
+                let (path, leaf) =
+                    (&self.names[file.path.0..file.path.1], &self.names[file.path.1..file.leaf_end]);
+                let old = Existing { directory: file.directory.as_fd(), leaf, path };
+                is_complete &= replacing.backups.before_replace(old, Some(temporary)).is_ok();
+            }
         }
+        // A failed commit fails every later one too, so each rename then reports it.
+        is_complete && replacing.backups.commit(b"").is_ok()
     }
 
     /// Removes every entry that does not have its final name.

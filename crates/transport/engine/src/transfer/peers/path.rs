@@ -69,6 +69,16 @@ impl Path {
         single.or(self.useful_lanes).is_some_and(|lanes| lanes < workers)
     }
 
+    /// The in-flight limit for a job whose next task is a pack, on a node that runs a single command. The first window has a
+    /// slice for each lane, but a pack cannot be sliced, so most lanes would start their slow start many RTTs late.
+    pub(crate) fn limit_for_packs(&self) -> Option<InflightLimit> {
+        let mut limit = self.inflight_limit?;
+        if self.facts.bytes_per_s.is_none() {
+            limit.bytes_max = limit.bytes_max.saturating_mul(PACK_WINDOW_FACTOR);
+        }
+        Some(limit)
+    }
+
     /// Feeds an acknowledged task to the window that limits a path of unknown rate.
     pub(crate) fn clock_window(&mut self, wire_bytes: u64, now: Time) {
         if self.facts.bytes_per_s.is_none() {
@@ -77,3 +87,5 @@ impl Path {
         }
     }
 }
+
+const PACK_WINDOW_FACTOR: u64 = 4;

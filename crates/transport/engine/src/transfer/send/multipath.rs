@@ -86,7 +86,8 @@ impl SendSide {
             let path = &peer.paths[position];
             let load = PathLoad::of(cx, peer, path);
             let Some(least_load) = load.least_load else { continue };
-            if load.is_full(path) || path.inflight_limit.is_some() && self.delays_urgent_tail(job) {
+            let limit = self.inflight_limit_for(cx, job, path);
+            if limit.is_some_and(|limit| load.queued_bytes >= limit.bytes_max || self.delays_urgent_tail(job)) {
                 cx.peers.path_mut(path.id).ack_window.on_limiting();
                 continue;
             }

@@ -83,6 +83,11 @@ impl SendQueue {
         self.extents.len() == 1 && self.extents.iter().all(is_ending)
     }
 
+    /// Whether the next task is a pack.
+    pub(super) fn is_pack_next(&self) -> bool {
+        self.returned.is_empty() && self.hedged.is_empty() && !self.packs.is_empty()
+    }
+
     /// The size of the next task, if it cannot be split.
     pub(super) fn next_whole_bytes(&self) -> Option<u64> {
         let slice = self.returned.front().or(self.hedged.front()).map(Slice::bytes);

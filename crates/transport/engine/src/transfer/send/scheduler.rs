@@ -12,8 +12,8 @@ use crate::invariant::Invariant as _;
 use crate::io::{AttemptId, FullPack, JobKey, LaneId, PeerId};
 use crate::transfer::context::Context;
 use crate::transfer::lanes::LaneRef;
-use crate::transfer::peers::Peer;
 use crate::transfer::peers::inflight_limit::InflightLimit;
+use crate::transfer::peers::{Path, Peer};
 
 impl SendSide {
     /// Adds a job to the run queue, and hands its work to other workers if there is no lane here.
@@ -157,7 +157,7 @@ impl SendSide {
             return self.place_on_paths(cx, job);
         }
         let path = cx.lanes.path_of(idle)?;
-        let limit = cx.peers.path(path)?.inflight_limit;
+        let limit = self.inflight_limit_for(cx, job, cx.peers.path(path)?);
         if is_hedged || limit.is_none_or(|limit| self.may_commit(cx, job, limit)) {
             return Some(Placement {
                 lane: idle,
@@ -166,6 +166,12 @@ impl SendSide {
         }
         cx.peers.path_mut(path).ack_window.on_limiting();
         None
+    }
+
+    /// The limit that applies to a job's next task. A configured node keeps the smaller one, because a more urgent job may follow.
+    pub(super) fn inflight_limit_for(&mut self, cx: &Context, job: JobKey, path: &Path) -> Option<InflightLimit> {
+        let is_pack = self.work_of(job).is_some_and(|(_, work)| work.is_pack_next());
+        if is_pack && cx.config.is_temporary { path.limit_for_packs() } else { path.inflight_limit }
     }
 
     /// Whether a job's next task is a hedge for a late lane. The in-flight limit does not apply to it.

@@ -1,6 +1,5 @@
-//! Finds out whether a local copy is the first one. Its sender need not offer each small file before it sends the
-//! content, which saves a lookup at each end. A remote copy keeps its offers, because they travel while its lanes are
-//! dialled.
+//! Finds out whether a copy is the first one. Its sender need not offer each small file before it sends the content, which
+//! saves an RTT, and a lookup at each end.
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::mpsc;
@@ -8,7 +7,8 @@ use std::time::Duration;
 
 /// Whether a path is missing or an empty directory. It is false if the storage does not answer at once, because a
 /// frozen mount must not keep the caller from handling signals and messages.
-pub(super) fn is_empty_destination(path: &Path) -> bool {
+#[must_use]
+pub fn is_empty_destination(path: &Path) -> bool {
     let path = path.to_owned();
     let (answer, answered) = mpsc::channel();
     // The send fails if the caller has stopped waiting.
