@@ -160,6 +160,7 @@ impl Scale {
                 buffer_bytes: if self == Self::Small { 0 } else { default_buffer_bytes(workers) },
                 lanes_max: if self == Self::Network { LANES_MAX } else { 0 },
             },
+            is_temporary: true,
             numa_nodes: Vec::new(),
             proactor: Options {
                 // io_uring's kernel threads count towards the limit on tasks.

@@ -49,6 +49,7 @@ pub(super) struct Running {
 /// The settings that cannot change while a dataplane runs.
 pub(super) struct Settings {
     pub(super) layout: WorkerLayout,
+    pub(super) is_temporary: bool,
     pub(super) numa_nodes: Vec<usize>,
     pub(super) proactor: Options,
     pub(super) stores: Stores,
@@ -83,6 +84,7 @@ impl Running {
         connector.listeners = Arc::clone(&manager.listeners);
         connector.pairing_socket = Some(paths.runtime.join(dwcp_abi::wire::PAIRING_SOCKET));
         let settings = Settings {
+            is_temporary: false,
             numa_nodes: memory_nodes(&topology, &layout.cores),
             layout,
             proactor: proactor(attach),
@@ -110,7 +112,7 @@ impl Running {
         state: &Path,
         streams: &Arc<Streams>,
     ) -> Result<(Self, Inboxes), ServeError> {
-        let Settings { layout, numa_nodes, proactor, stores, recv_mode, mut connector } = settings;
+        let Settings { layout, is_temporary, numa_nodes, proactor, stores, recv_mode, mut connector } = settings;
         let instance = connector.instance;
         let count = layout.cores.len() as u16;
         let (seen, kept) = (FirstSeen::open(state)?, Arc::clone(&connector.listeners));
@@ -144,6 +146,7 @@ impl Running {
                 proactor: Options { paths: running.recv_mode.paths(), ..proactor.clone() },
                 layout: layout.clone(),
                 swarms: running.swarms.clone(),
+                is_temporary,
             };
             let (up, thread) = start(config, &running.node, &running.link.workers[usize::from(worker)])?;
             running.workers.push(up);

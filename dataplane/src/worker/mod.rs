@@ -73,6 +73,8 @@ pub struct WorkerConfig {
     pub layout: WorkerLayout,
     /// The swarm thread, which decides what the worker's swarm lanes carry.
     pub swarms: Swarms,
+    /// The worker belongs to a temporary node.
+    pub is_temporary: bool,
 }
 
 /// Why a worker did not start.
@@ -177,7 +179,7 @@ fn build(
         packs_max: (dwcp_sys::limits::mapped_bytes() / MAPPED_BYTES_PER_PACK).clamp(4, PACKS_MAX) as u32,
         objects_max: OBJECTS_MAX,
         jobs_max: JOBS_MAX,
-        is_temporary: node.config().temporary.is_some(),
+        is_temporary: config.is_temporary,
         timeout: PEER_TIMEOUT_NS,
     });
     let (sender, inbox) = unbounded();
