@@ -79,6 +79,7 @@ const WIRE: &[Check] = values![
     wire::Ack,
     wire::ChunkHead,
     wire::PackHead,
+    wire::FileListHead,
     wire::JobOpen<'_>,
     wire::JobShare,
     wire::Urgency,
@@ -214,7 +215,13 @@ fn one_each(all: &[Check]) -> Vec<Vec<u8>> {
 
 /// The entries of a pack, after the digest.
 fn pack(bytes: &[u8]) {
-    for entry in wire::Pack::new(bytes).filter_map(Result::ok) {
+    let Ok(body) = wire::PackBody::split(bytes) else { return };
+    for entry in wire::Pack::new(body.entries).filter_map(Result::ok) {
+        if let Some(listed) = entry.listed(true) {
+            listed
+                .encode(&mut vec![0; bytes.len()])
+                .expect("the listed form is valid, and no longer than the entry");
+        }
         let is_root = entry.name.is_empty() && entry.header.kind == wire::EntryKind::Directory;
         assert!(is_root || wire::check_name(entry.name).is_ok(), "a pack yields a name that escapes");
         let is_link = entry.header.kind == wire::EntryKind::HardLink;
@@ -277,6 +284,7 @@ fn pack_seeds() -> Vec<Vec<u8>> {
     let kinds = [wire::EntryKind::InlineFile, wire::EntryKind::Symlink, wire::EntryKind::HardLink];
     let mut seeds: Vec<_> = kinds.into_iter().map(|kind| entry(kind, b"d/f", b"d/content")).collect();
     seeds.push(seeds.concat());
+    seeds.push([&[0; wire::FILE_LIST_HEAD_BYTES][..], &seeds[0]].concat());
     seeds
 }
 

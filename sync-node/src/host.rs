@@ -23,7 +23,10 @@ use crate::guests::GuestThread;
 use crate::link::{Event, HEARTBEAT_INTERVAL, LinkEnd};
 use crate::message::{LaneOffer, Listen, Message, Peer, Prepare, Prepared};
 use crate::relay::Target;
-use crate::{Failure, NamedPaths, Node, Rings, Setup, confinement, home, is_empty_destination, join, storage_concurrency};
+use crate::{
+    Failure, NamedPaths, Node, Rings, Setup, confinement, home, is_empty_destination, join,
+    storage_concurrency,
+};
 
 /// Serves the near end on standard input and output. `arguments` are the options of a forced command, or
 /// [`crate::HOME_OPTION`].
@@ -158,8 +161,8 @@ async fn prepare(
     let is_confined = confinement.is_some();
     let paths = NamedPaths::resolve(request, confinement, home)?;
     // The paths of a confined client are not those of this host.
-    let is_destination_empty =
-        !is_confined && paths.write.first().is_some_and(|destination| is_empty_destination(destination.as_path()));
+    let is_destination_empty = !is_confined
+        && paths.write.first().is_some_and(|destination| is_empty_destination(destination.as_path()));
     let offer = request.attached.filter(|offer| Node::accepts(*offer));
     // Attached lanes do not pass through loopback.
     let needs_no_port = offer.is_some() && request.listen == Listen::Loopback;

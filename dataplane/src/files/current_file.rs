@@ -58,7 +58,9 @@ pub(crate) struct FileTracker {
 impl FileTracker {
     /// Notes the files of a pack. The receiver reports a malformed pack, so it is ignored here.
     pub(crate) fn on_pack(&mut self, pack: &[u8]) {
-        let Ok(PackBody { entries, .. }) = open_pack(pack).and_then(|(_, body)| PackBody::split(body)) else { return };
+        let Ok(PackBody { entries, .. }) = open_pack(pack).and_then(|(_, body)| PackBody::split(body)) else {
+            return;
+        };
         self.on_entries(entries);
     }
 

@@ -112,7 +112,8 @@ impl Running {
         state: &Path,
         streams: &Arc<Streams>,
     ) -> Result<(Self, Inboxes), ServeError> {
-        let Settings { layout, is_temporary, numa_nodes, proactor, stores, recv_mode, mut connector } = settings;
+        let Settings { layout, is_temporary, numa_nodes, proactor, stores, recv_mode, mut connector } =
+            settings;
         let instance = connector.instance;
         let count = layout.cores.len() as u16;
         let (seen, kept) = (FirstSeen::open(state)?, Arc::clone(&connector.listeners));

@@ -67,11 +67,17 @@ impl End<'_> {
     }
 
     /// The cache of what this end has sent from these sources. `destination` is empty if the peer fetches.
-    pub(super) fn cache_of_sender(self, roots: &[JobRoot], destination: &[u8], rules: &[u8]) -> Option<RunCache> {
+    pub(super) fn cache_of_sender(
+        self,
+        roots: &[JobRoot],
+        destination: &[u8],
+        rules: &[u8],
+    ) -> Option<RunCache> {
         let config = self.node.config();
         let of_command = config.temporary.as_ref().map_or(&[][..], |temporary| &temporary.counterpart);
         // A snapshot has another destination every night, but the same entries.
-        let destination = if self.sync.link_dest.is_empty() { [of_command, destination] } else { [&[][..]; 2] };
+        let destination =
+            if self.sync.link_dest.is_empty() { [of_command, destination] } else { [&[][..]; 2] };
         let sources = roots.iter().map(|root| &root.name[..]);
         let parts = destination.into_iter().chain([rules]).chain(sources);
         Some(parts.fold(self.cache(roots, b"sent")?, |cache, part| cache.with(part)))

@@ -28,7 +28,9 @@ use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use crate::sync_node::Temporary;
 use copies::Copies;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SentSignatures, SignatureRequest, estimate_delta};
-use dwcp_fstree::{Content, DigestKind, Filled, Limits, Request, RunCache, ScanPlan, ScanPolicies, Scanner, SimilarityIndex};
+use dwcp_fstree::{
+    Content, DigestKind, Filled, Limits, Request, RunCache, ScanPlan, ScanPolicies, Scanner, SimilarityIndex,
+};
 use objects::{Check, Inspected, SourceFile};
 use prefetch::Prefetcher;
 
@@ -140,8 +142,10 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
         };
 
         // A wrong signature fails an attempt, so later ones request theirs.
-        let keeps_signatures = node.config().temporary.is_some() && attempt == 1 && policies.content.uses_deltas;
-        let signatures = if keeps_signatures { cache.as_ref().map(|cache| cache.with(b"signatures")) } else { None };
+        let keeps_signatures =
+            node.config().temporary.is_some() && attempt == 1 && policies.content.uses_deltas;
+        let signatures =
+            if keeps_signatures { cache.as_ref().map(|cache| cache.with(b"signatures")) } else { None };
         let mut thread = Scan {
             sent_signatures: signatures.map(|cache| Arc::new(SentSignatures::open(cache))),
             first_pack: Some((cache, attempt)),
@@ -455,7 +459,8 @@ impl Scan {
             if let Some(against) = self.node.sender_cache.find_all(&parts.unwrap_or_else(|| vec![baseline])) {
                 return self.prepared(object, Some((file, against)));
             }
-            if self.kept_signature(object, baseline).is_none() && self.try_comparison(object, file, baseline) {
+            if self.kept_signature(object, baseline).is_none() && self.try_comparison(object, file, baseline)
+            {
                 return;
             }
         }

@@ -1,5 +1,5 @@
 //! The `updates` rows: the destination has yesterday's version of the source. Both tools use one ssh login that is
-//! already open, so the times are those of the tools. Each [`Mode`] has a table of all rows.
+//! already open, so the times are those of the tools. Each [`Mode`] has a table.
 mod versions;
 
 use std::path::Path;
@@ -30,13 +30,16 @@ enum Mode {
     Pull,
     /// DWCP sends between two running nodes, and rsync pushes.
     Service,
+    /// Each tool pushes twice, and its second run is timed.
+    Repeated,
 }
 
 pub(super) fn run(runner: &Runner) {
     for (mode, name, title) in MODES {
         runner.table(title);
         let mut speeds = Vec::new();
-        for row in ROWS.iter().filter(|row| runner.selects(&format!("updates {name} {}", row.name))) {
+        let rows = if matches!(mode, Mode::Repeated) { &REPEATED_ROWS[..] } else { &ROWS };
+        for row in rows.iter().filter(|row| runner.selects(&format!("updates {name} {}", row.name))) {
             runner.attempt(row.name, || {
                 speeds.extend(compare(runner, row, mode)?);
                 Ok(())
@@ -61,7 +64,7 @@ fn compare(runner: &Runner, row: &Row, mode: Mode) -> Result<Option<f64>> {
         let home = scratch.child()?;
         let nodes = match (mode, build) {
             (Mode::Service, Some(build)) => Some(Nodes::start(build, &bench, &home)?),
-            (Mode::Service, None) | (Mode::Push | Mode::Pull, _) => None,
+            (Mode::Service, None) | (Mode::Push | Mode::Pull | Mode::Repeated, _) => None,
         };
         let destination = match &nodes {
             Some(nodes) => nodes.receiver.incoming().join("to"),
@@ -71,8 +74,13 @@ fn compare(runner: &Runner, row: &Row, mode: Mode) -> Result<Option<f64>> {
         let mut command = match (&nodes, mode) {
             (Some(nodes), _) => nodes.command(&source),
             (None, Mode::Pull) => bench.pull_command(build, &source, &destination)?,
-            (None, Mode::Push | Mode::Service) => bench.command(build, &source, &destination)?,
+            (None, Mode::Push | Mode::Service | Mode::Repeated) => {
+                bench.command(build, &source, &destination)?
+            }
         };
+        if matches!(mode, Mode::Repeated) {
+            run_command(bench.command(build, &source, &destination)?.args(row.options))?;
+        }
         let stats = bench.time_with_flush(command.args(row.options), &destination)?;
         same_trees(&source, &destination).map(|()| stats)
     };
@@ -113,10 +121,11 @@ impl Nodes {
 }
 
 const SPEED: &str = "speed against rsync";
-const MODES: [(Mode, &str, &str); 3] = [
+const MODES: [(Mode, &str, &str); 4] = [
     (Mode::Push, "push", "Updates that are pushed"),
     (Mode::Pull, "pull", "Updates that are pulled"),
     (Mode::Service, "service", "Updates between running nodes"),
+    (Mode::Repeated, "repeated", "Runs that find nothing changed since the previous one"),
 ];
 const MIRROR: &[&str] = &["-z", "--delete"];
 const ROWS: [Row; 15] = [
@@ -135,6 +144,11 @@ const ROWS: [Row; 15] = [
     Row { name: "same-attributes", route: &LAN, change: Change::SameAttributes, options: &["-AX"] },
     Row { name: "same-checksum", route: &LAN, change: Change::SameTree, options: &["-c"] },
     Row { name: "same-wan", route: &WAN, change: Change::SameTree, options: &["--delete"] },
+];
+const REPEATED_ROWS: [Row; 3] = [
+    Row { name: "same-wan", route: &WAN, change: Change::SameTree, options: &["--delete"] },
+    Row { name: "many-files", route: &WAN, change: edits(20_000, 1000), options: &["--delete"] },
+    Row { name: "large-files", route: &WAN, change: edits(1000, 300_000), options: &["--delete"] },
 ];
 
 const fn edits(files: u64, bytes_mean: u64) -> Change {

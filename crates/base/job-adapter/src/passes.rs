@@ -159,6 +159,15 @@ mod tests {
     }
 
     #[test]
+    fn only_the_first_stale_file_list_restarts_a_job_at_once() {
+        let mut passes = Passes::default();
+        assert_eq!(
+            [(); 2].map(|()| end(&mut passes, CauseKind::StaleFileList)),
+            [Some(PassEnd::Copying), None]
+        );
+    }
+
+    #[test]
     fn a_mirror_deletes_first_and_then_frees_space_once() {
         let mut passes = Passes::new(&request(false), 0);
         for (options, kind, expected) in [

@@ -77,7 +77,11 @@ impl SentSignatures {
         while let Ok(head) = Head::read(&mut reader)
             && let Ok(entries) = reader.bytes(head.length as usize)
         {
-            table.insert(head.path, head.version, OwnSignature { seed: head.seed, entries: entries.to_vec() });
+            table.insert(
+                head.path,
+                head.version,
+                OwnSignature { seed: head.seed, entries: entries.to_vec() },
+            );
         }
         Self { cache, table: Mutex::new(table) }
     }
@@ -139,7 +143,8 @@ impl Table {
 
 impl SimilarityIndex for SentSignatures {
     fn similar_files(&self, path: &[u8], _: &Content) -> SimilarFiles {
-        let signed: Option<ContentId> = self.lock().files.get(&content_id(path).0).map(|signed| signed.version.content);
+        let signed: Option<ContentId> =
+            self.lock().files.get(&content_id(path).0).map(|signed| signed.version.content);
         match signed {
             Some(content) => SimilarFiles { previous_version: None, like: vec![content], parts: Vec::new() },
             None => SimilarFiles::NOTHING,

@@ -9,8 +9,8 @@ use dwcp_abi::wire::{BaselineRef, ContentId, SIGNATURE_PART_BYTES, Signature};
 use dwcp_compression::{Baseline as _, Chunker, Copied, Copies, SIGNATURE_BYTES_MAX, SignedChunk};
 use dwcp_fstree::Content;
 
-use crate::{FileBaseline, OwnSignature};
 use crate::file::{ReadCursor, each_part};
+use crate::{FileBaseline, OwnSignature};
 
 /// The ranges of a file that also occur in a baseline that only the receiver has.
 #[derive(Debug)]
@@ -169,7 +169,12 @@ impl SignatureRequest {
     /// A request that need not be sent, because the sender has kept the signature of `held`.
     #[must_use]
     pub fn answered(file: Arc<Content>, held: BaselineRef, kept: &OwnSignature) -> Self {
-        let assembler = SignatureAssembler { held, seed: kept.seed, signature: kept.entries.clone(), arrived: vec![true] };
+        let assembler = SignatureAssembler {
+            held,
+            seed: kept.seed,
+            signature: kept.entries.clone(),
+            arrived: vec![true],
+        };
         Self { file, own: None, assembler }
     }
 
@@ -183,8 +188,10 @@ impl SignatureRequest {
     #[must_use]
     pub fn own_signature(&self) -> Option<OwnSignature> {
         let entries = Vec::from_iter(self.own.as_ref()?.iter().flat_map(|chunk| chunk.entry.to_le_bytes()));
-        let has_same_cuts = Chunker::mean_bytes(self.file.size()) == Chunker::mean_bytes(self.assembler.held.length);
-        (has_same_cuts && entries.len() <= SIGNATURE_BYTES_MAX).then_some(OwnSignature { seed: self.seed(), entries })
+        let has_same_cuts =
+            Chunker::mean_bytes(self.file.size()) == Chunker::mean_bytes(self.assembler.held.length);
+        (has_same_cuts && entries.len() <= SIGNATURE_BYTES_MAX)
+            .then_some(OwnSignature { seed: self.seed(), entries })
     }
 
     /// The seed to send with the request.

@@ -1,9 +1,9 @@
 //! Files in which one run of a job leaves hints for the next. They are not flushed, and any of them may be missing, outdated
 //! or damaged, so a reader must verify whatever it derives from them. No error of a cache fails a job.
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ impl RunCache {
 
     /// Replaces the content. After an error, the next run finds the old content or none.
     pub fn write(&self, bytes: &[u8]) {
-        match self.create().and_then(|mut file| file.write_all(bytes).map(|()| file)) {
+        match self.create().and_then(|file| Self::write_at(&file, bytes, 0).map(|()| file)) {
             Ok(file) => self.replace(&file),
             Err(error) => self.report(&error),
         }
@@ -64,14 +64,16 @@ impl RunCache {
     /// Creates a file without a name, so that a job that copies the home directory meets no temporary file.
     pub(crate) fn create(&self) -> io::Result<File> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
-        let file =
-            File::options().write(true).custom_flags(OFlag::O_TMPFILE.bits()).mode(0o600).open(&self.directory)?;
-        let disk = fstatvfs(&file)?;
-        // The destination may be on the same disk, and needs the space more.
+        File::options().write(true).custom_flags(OFlag::O_TMPFILE.bits()).mode(0o600).open(&self.directory)
+    }
+
+    /// Writes to a file from [`Self::create`], unless its disk is nearly full. The destination may need that space.
+    pub(crate) fn write_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let disk = fstatvfs(file)?;
         if disk.blocks_available().saturating_mul(disk.fragment_size()) < FREE_BYTES_MIN {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        Ok(file)
+        file.write_all_at(bytes, offset)
     }
 
     /// Gives this name to a file from [`Self::create`].

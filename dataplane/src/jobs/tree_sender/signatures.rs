@@ -37,7 +37,9 @@ impl Scan {
 
     /// Keeps the signature of an object that has been read with this digest.
     pub(super) fn keep_signature(&mut self, object: u64, digest: &Hash) {
-        let (Some(sent), Some(source)) = (&self.sent_signatures, self.sources.get_mut(&object)) else { return };
+        let (Some(sent), Some(source)) = (&self.sent_signatures, self.sources.get_mut(&object)) else {
+            return;
+        };
         source.is_read = true;
         if let Some(reread) = &source.reread {
             let version = BaselineRef { content: id_of_digest(digest), length: source.content.size() };
@@ -63,7 +65,12 @@ impl Scan {
             let requests = self.signature_requests.iter_mut().filter(|(object, _)| unsigned.contains(object));
             let requests = requests.map(|(_, (_, request))| request).collect();
             // After an error, the file is read again when its signature has arrived.
-            concurrently(Operation::Hash, requests, |request| request.device(), |request| drop(request.read_ahead()));
+            concurrently(
+                Operation::Hash,
+                requests,
+                |request| request.device(),
+                |request| drop(request.read_ahead()),
+            );
             for object in unsigned {
                 if self.signature_requests.get(&object).is_some_and(|(_, request)| request.is_answered()) {
                     self.end_request(object);

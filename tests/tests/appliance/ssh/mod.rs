@@ -18,6 +18,7 @@ mod output;
 mod packet_loss;
 mod passes;
 mod paths;
+mod previous_run;
 mod privilege;
 mod resources;
 mod restrict;

@@ -3,6 +3,7 @@ use std::fmt;
 
 use dwcp_transfersim::Rng;
 
+use super::caches::{CacheFault, End};
 use super::job::{Job, Kind};
 use super::machine::{Layout, Slot};
 use super::model::Edit;
@@ -48,6 +49,7 @@ pub(super) enum Event {
     FullDisk {
         free_bytes: u64,
     },
+    Cache(End, CacheFault),
 }
 
 impl History {
@@ -68,6 +70,12 @@ impl History {
             history.nights.push(history.choose_night(rng));
         }
         history.nights.last_mut().unwrap().is_unattended = false;
+        for night in &mut history.nights[1..] {
+            let fault = rng.pick(&[CacheFault::Deleted, CacheFault::Truncated, CacheFault::Stale]);
+            night
+                .events
+                .extend(rng.chance(500).then(|| Event::Cache(rng.pick(&[End::Near, End::Far]), fault)));
+        }
         history
     }
 

@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 use dwcp_testkit::{OutputInTime as _, until};
 use serde_json::json;
 
+use super::caches::End;
 use super::history::History;
 use super::job::Kind;
 use super::machine::{Machine, OTHER, REAL, Slot, create_directory};
@@ -82,6 +83,16 @@ impl<'a> Launcher<'a> {
 
     pub(super) fn start_nodes(&self) {
         self.worker.peers.iter().for_each(|peers| [&peers.far, &peers.near].into_iter().for_each(restart));
+    }
+
+    /// The directory in which one end of the present route remembers its runs.
+    pub(super) fn records(&self, end: End) -> PathBuf {
+        match (self.carriers(), end) {
+            (Some(peers), End::Near) => peers.near.home.join("state/runs"),
+            (Some(peers), End::Far) => peers.far.home.join("state/runs"),
+            (None, End::Near) => self.root.join("near/state"),
+            (None, End::Far) => self.root.join("far-state"),
+        }
     }
 
     /// The job's command for this date. `destination` has the earlier snapshots.

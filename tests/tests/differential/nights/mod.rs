@@ -2,6 +2,7 @@
 //! docs/testing.md states the rules.
 //!
 //! A new kind of job goes into [`job`], a new event into [`history`] and [`schedule`], and a new rule into [`oracle`].
+mod caches;
 mod disk;
 mod history;
 mod job;

@@ -115,6 +115,8 @@ impl<'a> Schedule<'a> {
                 self.machine.reboot();
                 self.launcher.start_nodes();
             }
+            Event::Cache(end, fault) if fault.apply(&self.launcher.records(end)) == 0 => return,
+            Event::Cache(..) => {}
             Event::Pairing => self.launcher.change_route(),
             Event::FullDisk { free_bytes } => self.machine.fill_destination(free_bytes),
         }

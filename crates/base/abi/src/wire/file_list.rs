@@ -101,7 +101,9 @@ impl Entry<'_> {
             EntryKind::Object => lists_all_files.then_some(offer),
             // Every pack repeats the source directory's entry, which would interrupt the copies.
             EntryKind::Directory => (!self.name.is_empty()).then_some(*self),
-            EntryKind::DirectoryFinal | EntryKind::Symlink | EntryKind::HardLink | EntryKind::Special => Some(*self),
+            EntryKind::DirectoryFinal | EntryKind::Symlink | EntryKind::HardLink | EntryKind::Special => {
+                Some(*self)
+            }
             EntryKind::Patched | EntryKind::Failed | EntryKind::StreamEnd => None,
         }
     }

@@ -1,8 +1,10 @@
-//! The frames and records of large and sparse files. A change requires a new feature bit.
+//! The frames and records with which nodes compare files. A change requires a new feature bit.
 use std::fmt::Write as _;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{CompareReply, CompareRequest, EntryExtension, FrameKind};
+use dwcp_abi::wire::{
+    CompareReply, CompareRequest, ContentId, EntryExtension, FileListHead, FileListStep, FrameKind,
+};
 
 use super::assert_golden;
 
@@ -26,4 +28,20 @@ fn comparison_frames() {
         writeln!(text, "sparse {}", hex(&EntryExtension::Sparse(value))).unwrap();
     }
     assert_golden("compare.txt", &text);
+}
+
+#[test]
+fn references_to_a_file_list() {
+    let head = FileListHead {
+        mark: 0,
+        key: [1; 16],
+        offset: 0x0203,
+        offer_id: 4,
+        lists_all_files: false,
+        expects_no_requests: true,
+        copied: ContentId([5; 16]),
+        steps: 6,
+    };
+    let step = FileListStep { literal: 1, start: 0x0203, length: 4 };
+    assert_golden("file_list.txt", &format!("head {}\nstep {}\n", hex(&head), hex(&step)));
 }

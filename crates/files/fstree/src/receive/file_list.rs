@@ -5,7 +5,8 @@ use std::os::unix::fs::FileExt as _;
 
 use dwcp_abi::codec::{CodecError, Encoded as _};
 use dwcp_abi::wire::{
-    CHUNK_BYTES, Entry, EntryKind, FILE_LIST_BYTES_MAX, FileListHead, FileListStep, Pack, PackBody, PackWriter,
+    CHUNK_BYTES, Entry, EntryKind, FILE_LIST_BYTES_MAX, FileListHead, FileListStep, Pack, PackBody,
+    PackWriter,
 };
 use dwcp_compression::content_id;
 use dwcp_outcome::{Cause, CauseKind};
@@ -42,7 +43,8 @@ impl ReceivedList {
             self.new = cache.create().inspect_err(|error| cache.report(error)).ok().map(|file| (cache, file));
         }
         self.expects_no_requests |= head.expects_no_requests;
-        let steps: Vec<_> = body.steps.iter().map(|step| FileListStep::decode(step)).collect::<Result<_, _>>()?;
+        let steps: Vec<_> =
+            body.steps.iter().map(|step| FileListStep::decode(step)).collect::<Result<_, _>>()?;
         self.read_copies(&steps, copied)?;
         if content_id(copied) != head.copied {
             return Err(stale(LOST));
@@ -92,7 +94,7 @@ impl ReceivedList {
             append_listed(entry, head.lists_all_files, &mut listed);
         }
         if u64::from(head.offset) + listed.len() as u64 <= FILE_LIST_BYTES_MAX.into()
-            && let Err(error) = file.write_all_at(&listed, head.offset.into())
+            && let Err(error) = RunCache::write_at(file, &listed, head.offset.into())
         {
             cache.report(&error);
             self.new = None;
@@ -112,10 +114,17 @@ impl ReceivedList {
 }
 
 /// Appends the [listed form](Entry::listed) of a valid entry, if it has one, and returns its bytes.
-pub(crate) fn append_listed<'a>(entry: &Entry<'_>, lists_all_files: bool, list: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+pub(crate) fn append_listed<'a>(
+    entry: &Entry<'_>,
+    lists_all_files: bool,
+    list: &'a mut Vec<u8>,
+) -> Option<&'a [u8]> {
     let (listed, start) = (entry.listed(lists_all_files)?, list.len());
     // The length of the records is there even if they are empty, as long as the flag is set.
-    list.resize(start + PackWriter::content_offset(listed.name, &[0]) + listed.extra.len() + listed.content.len(), 0);
+    list.resize(
+        start + PackWriter::content_offset(listed.name, &[0]) + listed.extra.len() + listed.content.len(),
+        0,
+    );
     let length = listed.encode(&mut list[start..]).unwrap_or(0);
     list.truncate(start + length);
     Some(&list[start..])

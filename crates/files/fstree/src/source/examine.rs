@@ -141,7 +141,9 @@ impl Examiner {
         let size = stat.st_size.unsigned_abs();
         // A further offer would need a digest, as would one of a file with hard links.
         let takes_large = self.offers_large && name.offer().is_none() && !self.is_linked(stat);
-        self.is_for_transfer && size >= name.offered_bytes_min && (size <= self.inline_bytes_max || takes_large)
+        self.is_for_transfer
+            && size >= name.offered_bytes_min
+            && (size <= self.inline_bytes_max || takes_large)
     }
 
     /// Whether the job preserves the further names of this file.

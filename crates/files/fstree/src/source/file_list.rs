@@ -6,8 +6,8 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{
-    ENTRY_HEADER_BYTES, Entry, EntryKind, FILE_LIST_BYTES_MAX, FILE_LIST_HEAD_BYTES, FILE_LIST_STEP_BYTES, FileListHead,
-    FileListStep,
+    ENTRY_HEADER_BYTES, Entry, EntryKind, FILE_LIST_BYTES_MAX, FILE_LIST_HEAD_BYTES, FILE_LIST_STEP_BYTES,
+    FileListHead, FileListStep,
 };
 use dwcp_compression::{content_id, quick_hash};
 
@@ -53,7 +53,9 @@ impl SentList {
     pub(super) fn open(cache: RunCache, attempt: u32, has_offers: bool) -> Self {
         let bytes = cache.read(CACHE_BYTES_MAX);
         let (key, is_doubted, old) = match bytes.split_first_chunk() {
-            Some((key, [doubt, old @ ..])) if attempt == 1 && has_offers => (*key, *doubt != 0, OldList::decode(old)),
+            Some((key, [doubt, old @ ..])) if attempt == 1 && has_offers => {
+                (*key, *doubt != 0, OldList::decode(old))
+            }
             Some((key, _)) => (*key, attempt > 1, OldList::default()),
             None => (random_key(), false, OldList::default()),
         };
@@ -77,7 +79,9 @@ impl SentList {
             copied.extend_from_slice(bytes);
             let length = bytes.len() as u32;
             match steps.last_mut() {
-                Some(last) if literal == 0 && last.start.checked_add(last.length) == Some(start) => last.length += length,
+                Some(last) if literal == 0 && last.start.checked_add(last.length) == Some(start) => {
+                    last.length += length
+                }
                 _ => steps.push(FileListStep { literal: std::mem::take(&mut literal), start, length }),
             }
             true
@@ -167,7 +171,9 @@ impl OldList {
                 self.sorted.extend(0..self.fingerprints.len() as u32);
                 self.sorted.sort_unstable_by_key(fingerprint_of);
             }
-            self.next = self.sorted[self.sorted.binary_search_by_key(&fingerprint, fingerprint_of).ok()?] as usize + 1;
+            self.next = self.sorted[self.sorted.binary_search_by_key(&fingerprint, fingerprint_of).ok()?]
+                as usize
+                + 1;
         }
         Some(self.starts[self.next - 1])
     }

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dwcp_abi::wire::{
-    Attribute, COMPONENTS_MAX, EXTENSIONS_BYTES_MAX, EntryHeader, ErrorCode, FILE_LIST_HEAD_BYTES, FLAG_MOUNTED, NAME_BYTES_MAX,
-    WARNING_NAME, check_name,
+    Attribute, COMPONENTS_MAX, EXTENSIONS_BYTES_MAX, EntryHeader, ErrorCode, FILE_LIST_HEAD_BYTES,
+    FLAG_MOUNTED, NAME_BYTES_MAX, WARNING_NAME, check_name,
 };
 use dwcp_engine::Offers;
 use dwcp_outcome::{Cause, CauseKind};

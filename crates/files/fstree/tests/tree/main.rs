@@ -10,6 +10,7 @@ mod destinations;
 mod dry_run;
 mod exfat;
 mod fetch_scope;
+mod file_lists;
 mod filtering;
 mod flushing;
 mod manifests;

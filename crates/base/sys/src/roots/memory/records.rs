@@ -52,7 +52,8 @@ impl Memory {
     /// The directory for the caches of a job with these roots. There is none if the job would copy or delete its own cache.
     #[must_use]
     pub fn cache_directory(&self, roots: &[crate::roots::JobRoot]) -> Option<PathBuf> {
-        let contains_it = |root: &crate::roots::JobRoot| root.canonical().is_ok_and(|tree| self.is_inside(&tree));
+        let contains_it =
+            |root: &crate::roots::JobRoot| root.canonical().is_ok_and(|tree| self.is_inside(&tree));
         if roots.iter().any(contains_it) {
             return None;
         }

@@ -78,7 +78,8 @@ impl Receiver {
             let signed = unpacked.offered.answer(entry.header.object, unpacked.offers, result.as_ref().ok());
             signed.into_iter().for_each(|content| self.writer.reuse.signed.insert(entry.name, content));
             unpacked.offers += 1;
-            self.file_list.has_requests |= matches!(result, Ok(EntryOutcome::Wanted(_) | EntryOutcome::NeedsDigest));
+            self.file_list.has_requests |=
+                matches!(result, Ok(EntryOutcome::Wanted(_) | EntryOutcome::NeedsDigest));
         }
         match result {
             // The entry is counted when its content arrives, or was counted before.

@@ -87,7 +87,8 @@ impl SendSide {
             let load = PathLoad::of(cx, peer, path);
             let Some(least_load) = load.least_load else { continue };
             let limit = self.inflight_limit_for(cx, job, path);
-            if limit.is_some_and(|limit| load.queued_bytes >= limit.bytes_max || self.delays_urgent_tail(job)) {
+            if limit.is_some_and(|limit| load.queued_bytes >= limit.bytes_max || self.delays_urgent_tail(job))
+            {
                 cx.peers.path_mut(path.id).ack_window.on_limiting();
                 continue;
             }

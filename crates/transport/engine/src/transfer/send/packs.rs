@@ -40,8 +40,8 @@ impl SendSide {
         let may_offer =
             send.options.has(TreeOptions::SKIP_UNCHANGED) || send.options.has(TreeOptions::CHECKSUM);
         let is_connected = cx.peers.get(job.peer).is_some_and(|peer| peer.total_lanes() > 0);
-        let has_room =
-            send.packs_filled - send.light_packs < speculative_packs_max && send.packs_filled < EARLY_PACKS_MAX;
+        let has_room = send.packs_filled - send.light_packs < speculative_packs_max
+            && send.packs_filled < EARLY_PACKS_MAX;
         let early = first && has_room && (is_connected || !may_offer);
         let has_capacity =
             send.packs_open < limits.0 && send.objects.len() < limits.1 && (send.accepted || early);

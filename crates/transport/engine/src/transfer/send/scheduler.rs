@@ -169,7 +169,12 @@ impl SendSide {
     }
 
     /// The limit that applies to a job's next task. A configured node keeps the smaller one, because a more urgent job may follow.
-    pub(super) fn inflight_limit_for(&mut self, cx: &Context, job: JobKey, path: &Path) -> Option<InflightLimit> {
+    pub(super) fn inflight_limit_for(
+        &mut self,
+        cx: &Context,
+        job: JobKey,
+        path: &Path,
+    ) -> Option<InflightLimit> {
         let is_pack = self.work_of(job).is_some_and(|(_, work)| work.is_pack_next());
         if is_pack && cx.config.is_temporary { path.limit_for_packs() } else { path.inflight_limit }
     }
