@@ -90,6 +90,7 @@ impl<'a> Side<'a> {
             packs_max: 32,
             objects_max: 128,
             jobs_max: 1,
+            is_temporary: false,
             timeout: 30_000_000_000,
         });
         let mut small: Vec<BufferId> = proactor.small().collect();

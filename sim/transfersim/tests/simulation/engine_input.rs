@@ -51,6 +51,7 @@ impl Node {
                 packs_max: 3,
                 objects_max: 4,
                 jobs_max: 6,
+                is_temporary: false,
                 timeout: 10 * SECOND,
             })
         };
