@@ -62,6 +62,7 @@ impl World {
                 packs_max: 4,
                 objects_max: 4,
                 jobs_max: 8,
+                is_temporary: false,
                 timeout: 60_000 * MS,
             })
         };
