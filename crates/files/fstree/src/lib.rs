@@ -12,6 +12,7 @@ mod filters;
 mod folded_names;
 mod hints;
 mod journal;
+mod listed_entry;
 mod long_list;
 mod metadata;
 mod own_files;

@@ -80,7 +80,13 @@ fn a_push_and_a_pull_treat_paths_as_data() {
     let log = copy.join("source/a.log").metadata().unwrap();
     assert_eq!((log.uid(), log.gid()), (1234, 5678));
     assert!(copy.join("null").metadata().unwrap().file_type().is_char_device());
-    assert_eq!(fs::read_dir(rig.path("home")).unwrap().count(), 1, "a shell has seen the path");
+    // The far end keeps its records below `.local`.
+    let created = fs::read_dir(rig.path("home")).unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(
+        Vec::from_iter(created.filter(|other| other != ".local")),
+        [name],
+        "a shell has seen the path"
+    );
 
     // The pull uses IPv6 if the kernel has it.
     let has_ipv6 = [(&rig.near, 1), (&rig.far, 2)]

@@ -22,7 +22,8 @@ fn a_lossy_push_and_pull_without_bbr_name_the_module() {
     far.ip(&format!("route change {near_address} dev wan0 congctl lock reno")).unwrap();
     let Some(rig) = Rig::between(near, far) else { return };
     let source = rig.path("local/source");
-    fill(&source, 64 << 20);
+    // The note needs several reports, and the runs must not end before it.
+    fill(&source, 256 << 20);
     let push = rig.spawn(&["-a", "source/", &format!("{far_address}:copy")]);
     let pull = rig.spawn(&["-a", &format!("{far_address}:{}/", source.display()), "pulled"]);
     for (direction, mut command) in [("push", push), ("pull", pull)] {

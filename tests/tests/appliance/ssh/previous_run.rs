@@ -44,6 +44,15 @@ fn a_lost_cache_or_a_changed_destination_is_not_noticed_by_the_user() {
 }
 
 #[test]
+fn a_second_attempt_does_not_list_the_directory_that_the_first_has_written_to() {
+    in_both_directions(
+        "mkdir s/a; seq 1000 > s/a/small; head -c 200000 /dev/urandom > s/large; touch -d 2020-01-01 s s/a; run; run
+        echo x >> s/large; rm t/a/small; run -i
+        test \"$(cut -d' ' -f2 output | sort | xargs)\" = 'a/ a/small large'",
+    );
+}
+
+#[test]
 fn a_file_that_changes_every_night_needs_no_signature() {
     in_both_directions(
         "shift_data() { (echo $1; cat s/dump) > dump; mv dump s/dump; touch -d \"$1 days ago\" s/dump; }

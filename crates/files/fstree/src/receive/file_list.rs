@@ -6,12 +6,12 @@ use std::os::unix::fs::FileExt as _;
 use dwcp_abi::codec::{CodecError, Encoded as _};
 use dwcp_abi::wire::{
     CHUNK_BYTES, Entry, EntryKind, FILE_LIST_BYTES_MAX, FileListHead, FileListStep, Pack, PackBody,
-    PackWriter,
 };
 use dwcp_compression::content_id;
 use dwcp_outcome::{Cause, CauseKind};
 
 use crate::error::{Failure, TreeError};
+use crate::listed_entry::append_listed;
 use crate::run_cache::RunCache;
 
 #[derive(Debug, Default)]
@@ -111,23 +111,6 @@ impl ReceivedList {
         }
         Ok(())
     }
-}
-
-/// Appends the [listed form](Entry::listed) of a valid entry, if it has one, and returns its bytes.
-pub(crate) fn append_listed<'a>(
-    entry: &Entry<'_>,
-    lists_all_files: bool,
-    list: &'a mut Vec<u8>,
-) -> Option<&'a [u8]> {
-    let (listed, start) = (entry.listed(lists_all_files)?, list.len());
-    // The length of the records is there even if they are empty, as long as the flag is set.
-    list.resize(
-        start + PackWriter::content_offset(listed.name, &[0]) + listed.extra.len() + listed.content.len(),
-        0,
-    );
-    let length = listed.encode(&mut list[start..]).unwrap_or(0);
-    list.truncate(start + length);
-    Some(&list[start..])
 }
 
 fn stale(why: &str) -> TreeError {

@@ -6,7 +6,7 @@ pub(crate) mod compare;
 mod context;
 pub(crate) mod deletion;
 mod earlier_names;
-pub(crate) mod file_list;
+mod file_list;
 pub(crate) mod finalize;
 mod freeing;
 pub(crate) mod history;

@@ -49,6 +49,8 @@ pub(crate) struct Existing {
     pub(crate) stat: FileStat,
     /// It is a directory that this job has created.
     pub(crate) is_new: bool,
+    /// It is a directory whose time from before the job is unknown, for example because an earlier attempt has written to it.
+    pub(crate) has_lost_time: bool,
     /// How it compares with the entry that is being processed.
     pub(crate) known: Known,
 }
@@ -63,7 +65,7 @@ impl Existing {
         let examined = examined.filter(|examined| examined.parent == parent.serial);
         let stat = status(examined, &parent, split(path).1)?;
         let known = examined.map(|examined| examined.known).unwrap_or_default();
-        Ok(Self { parent, path: path.to_vec(), stat, is_new: false, known })
+        Ok(Self { parent, path: path.to_vec(), stat, is_new: false, has_lost_time: false, known })
     }
 
     /// Its status and comparisons, in the form that the quick check takes.
@@ -175,6 +177,7 @@ impl Tree {
             path: b".".to_vec(),
             stat,
             is_new: matches!(before, DirectoryBefore::Absent(_)),
+            has_lost_time: matches!(before, DirectoryBefore::Unknown),
             known: examined.map(|examined| examined.known).unwrap_or_default(),
         })
     }

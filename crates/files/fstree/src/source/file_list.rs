@@ -12,7 +12,7 @@ use dwcp_abi::wire::{
 use dwcp_compression::{content_id, quick_hash};
 
 use super::scattered_pack::ScatteredPack;
-use crate::receive::file_list::append_listed;
+use crate::listed_entry::append_listed;
 use crate::run_cache::RunCache;
 
 #[derive(Debug)]

@@ -86,7 +86,7 @@ pub(super) fn differences(cx: &Context, entry: &Entry<'_>, existing: &Existing) 
         (kind != ItemKind::File || has_other_size) && cx.plan.quick_check.window_s.is_some();
     let sent = (header.mtime_s, if ignores_fraction { 0 } else { header.mtime_ns.into() });
     let stored = (stat.st_mtime, if ignores_fraction { 0 } else { stat.st_mtime_nsec });
-    let is_same_time = cx.plan.quick_check.is_same_time(sent, stored);
+    let is_same_time = existing.has_lost_time || cx.plan.quick_check.is_same_time(sent, stored);
     let has_other_mode = if cx.plan.metadata.rules.keeps_modes {
         let differs = (header.mode & 0o111 == 0) != (stat.st_mode & 0o111 == 0);
         differs && kind == ItemKind::File && cx.plan.metadata.executability
