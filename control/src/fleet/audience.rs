@@ -100,15 +100,15 @@ fn interests(records: &Records, private: &PrivateRecords) -> Interests {
             continue;
         }
         interests.groups.insert(selector.to_owned());
-        if order.options.ready_percent() > 0 {
+        if order.ready_percent() > 0 {
             let key = part_key(record.serial);
             let ends = records.with_prefix(PARTS, &key).take_while(|part| part.key == key);
             interests
                 .barriers
                 .push(Barrier { selector: selector.to_owned(), passed: ends.map(|end| end.owner).collect() });
         }
-        if !order.options.release.steps.is_empty() {
-            let tolerated = usize::from(order.options.release.max_failures.max(terms.wave.accepted_failures));
+        if !order.waves().steps.is_empty() {
+            let tolerated = usize::from(order.waves().max_failures.max(terms.wave.accepted_failures));
             let sites = failed_sites(failures.get_or_insert_with(|| failed_hooks(records)), record.serial);
             interests.reporters.extend(sites.take(tolerated.min(SITES_MAX) + SPARE_FAILURES));
         }

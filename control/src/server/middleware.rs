@@ -289,6 +289,7 @@ fn timeout_of(path: &str) -> Duration {
         paths::CLUSTER_RESTORE,
         paths::ORDERS,
         paths::ORDER_QUOTE,
+        paths::RELEASES,
         paths::RELEASES_CHANGE,
         paths::RELEASES_ROLLBACK,
         paths::RELEASES_REPAIR,

@@ -136,6 +136,7 @@ const ROUTES: &[(&str, &str, Access)] = &[
     ("POST", paths::ORDER_REVERT_PATTERN, OPERATE),
     ("POST", paths::ORDER_WITHDRAW_PATTERN, OPERATE),
     ("POST", paths::PING_PATTERN, OPERATE),
+    ("POST", paths::RELEASES, OPERATE),
     ("POST", paths::RELEASES_CHANGE, OPERATE),
     ("POST", paths::RELEASES_REPAIR, OPERATE),
     ("POST", paths::RELEASES_ROLLBACK, OPERATE),

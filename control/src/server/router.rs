@@ -97,7 +97,7 @@ pub(super) fn documented() -> OpenApiRouter<App> {
         .routes(routes!(fleet::routes::orders::retry))
         .routes(routes!(fleet::routes::orders::revert))
         .routes(routes!(fleet::routes::orders::follow))
-        .routes(routes!(fleet::routes::releases::list))
+        .routes(routes!(fleet::routes::releases::list, fleet::routes::releases::create))
         .routes(routes!(fleet::routes::releases::change))
         .routes(routes!(fleet::routes::releases::rollback))
         .routes(routes!(fleet::routes::releases::repair))

@@ -6,7 +6,7 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{OrderExplanation, OrderQuote, Problem, SafeguardedOrderRequest, paths};
-use dwcp_member::fleet::{deadlines, orders};
+use dwcp_member::fleet::{commands, deadlines};
 
 use super::orders::parse_id;
 use crate::fleet::Fleet;
@@ -25,7 +25,7 @@ pub(crate) async fn quote(
 ) -> Result<Response, ApiError> {
     let request: SafeguardedOrderRequest = read_json(&headers, body, "an order").await?;
     let detail = format!("quote for {}:{} to {}", request.source, request.path, request.to);
-    let quote = fleet.core.run(async move |core| orders::commands::quote(core, &request).await).await?;
+    let quote = fleet.core.run(async move |core| commands::quote(core, &request).await).await?;
     Ok(changed(json(StatusCode::OK, &quote), detail))
 }
 

@@ -15,8 +15,8 @@ use dwcp_api::{
     SafeguardedOrderRequest, paths,
 };
 use dwcp_cluster::OwnerKey;
-use dwcp_member::fleet::orders::{self, OrderError, Submitted, commands};
-use dwcp_member::fleet::releases;
+use dwcp_member::fleet::orders::{self, OrderError, Submitted};
+use dwcp_member::fleet::{commands, releases};
 use dwcp_orchestration::order::OrderId;
 use tokio::sync::mpsc;
 
@@ -42,24 +42,34 @@ pub(crate) async fn create(
 ) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
     let request: SafeguardedOrderRequest = read_json(&headers, body, "an order").await?;
-    let SafeguardedOrderRequest { source, path, to, into, delete, .. } = request.clone();
-    let Submitted { id, is_replay } = fleet
+    let SafeguardedOrderRequest { source, path, to, into, delete, .. } = &request;
+    let what = format!("{source}:{path} to {to} into {into}{}", if *delete { ", with deletion" } else { "" });
+    let submitted = fleet
         .core
         .run(async move |core| commands::create(core, &request, key.as_deref(), &caller.name).await)
         .await?;
+    respond_to_submission(&fleet, submitted, &what).await
+}
+
+/// The response to a new order or release. `what` describes it for the audit log.
+pub(super) async fn respond_to_submission(
+    fleet: &Fleet,
+    submitted: Submitted,
+    what: &str,
+) -> Result<Response, ApiError> {
+    let Submitted { id, is_replay } = submitted;
     // Only an order that is watched and in force has a current version.
     if fleet.core.query(move |core| orders::current_version(core, id).is_some()).await {
         fleet.started_watches.wait_for(id).await;
     }
-    let mut response = json(StatusCode::CREATED, &find(&fleet, id).await?);
+    let mut response = json(StatusCode::CREATED, &find(fleet, id).await?);
     if let Ok(location) = HeaderValue::from_str(&paths::order(id)) {
         response.headers_mut().insert(header::LOCATION, location);
     }
     if is_replay {
         response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
     }
-    let deletion = if delete { ", with deletion" } else { "" };
-    Ok(changed(response, format!("order {id}: {source}:{path} to {to} into {into}{deletion}")))
+    Ok(changed(response, format!("order {id}: {what}")))
 }
 
 /// Lists the cluster's orders, the unfinished ones first.

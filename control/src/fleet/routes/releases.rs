@@ -1,4 +1,4 @@
-//! Routes to list releases, change one, roll one back, and repair sites.
+//! Routes to list releases, submit one, change one, roll one back, and repair sites.
 use std::sync::Arc;
 
 use axum::Extension;
@@ -7,14 +7,14 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{
-    Order, Problem, ReleaseChange, ReleaseChanged, ReleaseList, RepairRequest, RepairResult, RollbackRequest,
-    paths,
+    Order, Problem, ReleaseChange, ReleaseChanged, ReleaseList, ReleaseRequest, RepairRequest, RepairResult,
+    RollbackRequest, paths,
 };
-use dwcp_member::fleet::{orders, releases};
+use dwcp_member::fleet::{commands, orders, releases};
 
-use super::orders::{created, operator};
+use super::orders::{created, operator, respond_to_submission};
 use crate::fleet::Fleet;
-use crate::http::{ApiError, Caller, changed, json, read_json};
+use crate::http::{ApiError, Caller, changed, idempotency_key, json, read_json};
 
 /// Lists each destination with its desired release, and what each site has there.
 #[utoipa::path(get, path = paths::RELEASES, tag = "orders", operation_id = "list_releases",
@@ -25,6 +25,30 @@ pub(crate) async fn list(State(fleet): State<Arc<Fleet>>) -> Result<Response, Ap
         releases::list(core)
     });
     Ok(json(StatusCode::OK, &list.await))
+}
+
+/// Submits a release with this node as its author. It stays in force for the sites that are selected later. After the problem
+/// `urn:dwcp:problem:in-doubt`, the release may still be created: repeat the request with the same idempotency key.
+#[utoipa::path(post, path = paths::RELEASES, tag = "orders", operation_id = "create_release", request_body = ReleaseRequest,
+    params(("idempotency-key" = Option<String>, Header, description = "1 to 64 letters, digits, `-`, `_`, `.`: a repeated request with the same key returns the original order \
+     and creates no new one")),
+    responses((status = 201, body = Order), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
+        (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn create(
+    State(fleet): State<Arc<Fleet>>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let key = idempotency_key(&headers)?;
+    let request: ReleaseRequest = read_json(&headers, body, "a release").await?;
+    let what = format!("{}:{} to {} into {}", request.source, request.path, request.to, request.into);
+    let submitted = fleet
+        .core
+        .run(async move |core| commands::create_release(core, &request, key.as_deref(), &caller.name).await)
+        .await?;
+    respond_to_submission(&fleet, submitted, &what).await
 }
 
 /// Promotes, aborts or holds the candidate of a destination, holds some of its sites, or removes it. Only the release's

@@ -252,8 +252,7 @@ fn document(fleet: &Fleet, local: &LocalMember) -> ClusterRoster {
     let in_force: Vec<_> = ledgers.values().filter(|ledger| ledger.is_in_force()).collect();
     let standing_orders = |name: &String| {
         let own = in_force.iter().filter(|ledger| {
-            ledger.author == *name
-                || (ledger.order.sources.contains(name) && ledger.order.options.undone().is_none())
+            ledger.author == *name || (ledger.order.sources.contains(name) && ledger.order.undone().is_none())
         });
         own.map(|ledger| ledger.id).collect()
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use dwcp_api::{OrderPartState, Timestamp, WatchState};
-use dwcp_member::fleet::{orders, reports};
+use dwcp_member::fleet::{commands, orders, reports};
 use dwcp_orchestration::order::{Ledger, OrderId};
 
 use crate::store::StoredWatch;
@@ -71,7 +71,7 @@ async fn try_reconcile(handle: &WatchesHandle) -> anyhow::Result<()> {
 pub(super) async fn is_release(handle: &WatchesHandle, watch: &ActiveWatch) -> bool {
     let Some(first) = watch.first_order else { return false };
     let is_atomic = move |fleet: &_| {
-        orders::current_version(fleet, first).is_some_and(|current| current.order.options.atomic.is_some())
+        orders::current_version(fleet, first).is_some_and(|current| current.order.is_atomic())
     };
     handle.fleet.core.query(is_atomic).await
 }
@@ -93,7 +93,7 @@ pub(super) async fn send_version(
         tokio::time::sleep(RELEASE_QUIET).await;
     }
     let Some(id) =
-        handle.fleet.core.run(async move |fleet| orders::next_version(fleet, first, settled).await).await?
+        handle.fleet.core.run(async move |fleet| commands::next_version(fleet, first, settled).await).await?
     else {
         return Ok(());
     };

@@ -133,6 +133,7 @@ pub use fleet::placement::{
     PlacementCounts, PoolChange, PoolList, PoolRescan, PoolState, PoolStatus, Rebalance, RebalanceRequest,
     RebalanceStrategy, Spread, StoreRequest,
 };
+pub use fleet::release_request::ReleaseRequest;
 pub use fleet::releases::{
     Release, ReleaseDestination, ReleaseFailure, ReleaseList, ReleaseOptions, ReleaseSite, ReleaseSiteState,
     ReleaseStep, RepairAction, RepairRequest, RepairResult, RollbackRequest,

@@ -3,7 +3,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use dwcp_api::{Order, PromiseState};
-use dwcp_member::fleet::orders::{self, OrderError, commands};
+use dwcp_member::fleet::commands;
+use dwcp_member::fleet::orders::{self, OrderError};
 use dwcp_member::fleet::{Fleet, deadlines};
 use dwcp_member::swarm::OrderKey;
 use dwcp_orchestration::calendar::{AccessLink, Member};

@@ -1,6 +1,6 @@
 //! One order from one site to all others, over steady links.
 use dwcp_api::Priority;
-use dwcp_member::fleet::orders::commands;
+use dwcp_member::fleet::commands;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -1,6 +1,6 @@
 //! Short runs with three members, in which earlier traffic has given only low bounds on the rates of fast links.
 use dwcp_api::{Order, Priority};
-use dwcp_member::fleet::orders::commands;
+use dwcp_member::fleet::commands;
 
 use super::testbed::{OPERATOR, Shape, Testbed};
 use crate::Site;

@@ -1,6 +1,6 @@
 //! The attacks of a Byzantine member. It runs the real core on a dataplane that reports false results, so it records its
 //! claims, vouches for them, reads from other holders and accuses them. It also writes records that no core would write.
-use dwcp_orchestration::order::{Dataset, Location, ORDERS, Order, Purpose};
+use dwcp_orchestration::order::{Dataset, DatasetTask, Kind, Location, ORDERS, Order};
 use dwcp_orchestration::placement::{DATASETS, Entry, Rule, hex};
 
 use super::Simulation;
@@ -48,19 +48,13 @@ impl Simulation {
         let serials = records.table(DATASETS).filter(|record| record.key == id).map(|record| record.serial);
         let serial = serials.min().expect("the data set is listed");
         let names = |members: &[usize]| members.iter().map(|it| self.world.nodes[*it].name.clone()).collect();
+        let dataset = Dataset { name: rule.name.clone(), id: serial, manifest: Some(hex(&root(&rule.name))) };
         let pass_on = |source: usize, receivers: &[usize]| Order {
-            purpose: Purpose::Repair,
+            kind: Kind::DataSet(dataset.clone(), DatasetTask::Repair),
             sources: names(&[source]),
             from: Location::Pool,
             receivers: names(receivers),
             into: Location::Pool,
-            dataset: Some(Dataset {
-                name: rule.name.clone(),
-                id: serial,
-                manifest: Some(hex(&root(&rule.name))),
-            }),
-            delete: false,
-            safeguards: Default::default(),
             options: Default::default(),
             bytes: rule.bytes,
             entries: rule.files,
@@ -71,7 +65,7 @@ impl Simulation {
         let order = match forged {
             ForgedOrder::PassOn(holder) => pass_on(*holder, &[member]),
             ForgedOrder::Fetch(holder) => Order {
-                purpose: Purpose::Fetch,
+                kind: Kind::DataSet(dataset.clone(), DatasetTask::Fetch(Default::default())),
                 into: Location::Local(format!("/fetched/{}/", rule.name)),
                 ..pass_on(*holder, &[member])
             },

@@ -2,10 +2,11 @@
 use std::rc::Rc;
 
 use dwcp_api::{
-    OrderAction, OrderChange, ReleaseAction, ReleaseChange, ReleaseOptions, RepairAction, RepairRequest,
-    RollbackRequest, SafeguardedOrderRequest,
+    OrderAction, OrderChange, ReleaseAction, ReleaseChange, ReleaseOptions, ReleaseRequest, RepairAction,
+    RepairRequest, RollbackRequest,
 };
-use dwcp_member::fleet::orders::{OrderError, commands};
+use dwcp_member::fleet::commands;
+use dwcp_member::fleet::orders::OrderError;
 use dwcp_member::fleet::{Fleet, releases};
 
 use crate::fleet::Build;
@@ -77,12 +78,10 @@ impl Command {
             Self::Create(build, to, mut release) => {
                 release.name.get_or_insert(format!("v{build}"));
                 let request = serde_json::json!({
-                    "source": "n0", "path": format!("builds/{build}/"), "to": to, "into": PATH,
-                    "atomic": true, "keep": true, "release": release,
+                    "source": "n0", "path": format!("builds/{build}/"), "to": to, "into": PATH, "release": release,
                 });
-                let request: SafeguardedOrderRequest =
-                    serde_json::from_value(request).expect("the request is valid");
-                Ok(commands::create(fleet, &request, None, &operator.name).await?.id.to_string())
+                let request: ReleaseRequest = serde_json::from_value(request).expect("the request is valid");
+                Ok(commands::create_release(fleet, &request, None, &operator.name).await?.id.to_string())
             }
             Self::Change(request) => Ok(releases::change(fleet, &request, &operator).await?.summary),
             Self::RollBack(request) => Ok(releases::roll_back(fleet, &request, &operator).await?.to_string()),

@@ -87,7 +87,8 @@ fn open_a_window(run: &mut Run) {
     let world = &mut run.world;
     let now_ms = world.nodes[HUB].unix_ms();
     let releases = run.oracle.history.records.values().flat_map(|record| record.active());
-    let windows: Vec<u64> = releases.filter_map(|release| release.plan().next_window_ms(now_ms)).collect();
+    let windows: Vec<u64> =
+        releases.filter_map(|release| release.order.window().next_start_ms(now_ms)).collect();
     let next_ms = windows.choose(&mut world.random).copied().filter(|_| world.random.random_bool(0.7));
     world.nodes.iter().for_each(|node| node.set_clock(next_ms.unwrap_or(now_ms)));
 }

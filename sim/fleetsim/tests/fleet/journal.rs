@@ -1,6 +1,7 @@
 //! A member whose journal of orders cannot be read or written.
 use dwcp_fleetsim::fleet::HUB;
-use dwcp_member::fleet::orders::{self, OrderError, commands};
+use dwcp_member::fleet::commands;
+use dwcp_member::fleet::orders::{self, OrderError};
 use dwcp_member::fleet::reports;
 use serde_json::json;
 

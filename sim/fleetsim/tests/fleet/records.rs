@@ -3,7 +3,9 @@ use std::sync::Arc;
 
 use dwcp_fleetsim::fleet::digest;
 use dwcp_fleetsim::releases::PATH;
-use dwcp_orchestration::order::{Atomic, Intent, Ledger, Ledgers, Location, Membership, OrderId, Restored};
+use dwcp_orchestration::order::{
+    Intent, Kind, Ledger, Ledgers, Location, Membership, OrderId, Restored, Rollback,
+};
 use dwcp_orchestration::release::{Catalog, Event, HaltCause, Origin, Record, Refusal, Stored, Trees};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -183,8 +185,14 @@ fn an_order_without_rights_neither_hides_a_halt_nor_supplies_a_rollback() {
     let mut ledgers = shops.ledgers();
     let mut forged =
         Ledger { id: 3, author: "n2".into(), ends: Default::default(), ..Ledger::clone(&ledgers[&1]) };
-    forged.order.options.release.restores =
-        Some(Restored { order: 1, root: digest(9), digest: digest(1), replaces: 2 });
+    let restores = Restored { order: 1, root: digest(9), digest: digest(1), replaces: 2 };
+    forged.order.kind = Kind::Rollback(Rollback {
+        to: "all".into(),
+        restores,
+        name: Some("v1".into()),
+        auto_rollback: false,
+        auto_repair: false,
+    });
     forged.update_delivered(None);
     ledgers.insert(3, Arc::new(forged));
     let catalog = shops.read(&[("n0", shops.record("all"))], ledgers);
@@ -192,7 +200,7 @@ fn an_order_without_rights_neither_hides_a_halt_nor_supplies_a_rollback() {
     assert_eq!(catalog.verdicts(group, 0).len(), 2);
     assert_eq!(found(&catalog, "all", "v1"), [1]);
     let order = catalog.rollback_order(group, group.record.stable.as_ref().unwrap()).unwrap();
-    assert_eq!(order.options.release.restores.unwrap().root, digest(1));
+    assert_eq!(order.restored().unwrap().root, digest(1));
 }
 
 #[test]
@@ -235,11 +243,12 @@ fn a_rollback_of_named_sites_stays_in_force_until_all_of_them_have_a_later_relea
 fn a_rollback_follows_the_latest_selector_and_waits_for_no_site() {
     let shops = released(2, &["all", "n1"]);
     let mut ledgers = shops.ledgers();
-    edit(&mut ledgers, 1).order.options.atomic = Some(Atomic { ready_percent: 100, reverts: None });
+    let Kind::Release(plan) = &mut edit(&mut ledgers, 1).order.kind else { panic!("not a release") };
+    plan.ready_percent = 100;
     let catalog = shops.read(&[("n0", shops.record("all")), ("n0", shops.record("n1"))], ledgers);
     let group = group(&catalog, "n1");
     let order = catalog.rollback_order(group, &catalog.previous(group).unwrap()).unwrap();
-    assert_eq!((order.selector(), order.options.atomic), (Some("n1"), Some(Atomic::default())));
+    assert_eq!((order.selector(), order.ready_percent()), (Some("n1"), 0));
 }
 
 #[test]

@@ -114,7 +114,7 @@ fn a_hold_of_a_site_or_of_the_waves_covers_the_absolute_path() {
         });
         let request = serde_json::from_value(request).unwrap();
         let create = async move |fleet: &std::rc::Rc<_>| {
-            orders::commands::create(fleet, &request, None, "operator").await.is_ok()
+            dwcp_member::fleet::commands::create(fleet, &request, None, "operator").await.is_ok()
         };
         assert!(shops.0.command(HUB, create).unwrap());
         shops.0.run(10);

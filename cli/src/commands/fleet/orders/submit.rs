@@ -179,7 +179,11 @@ async fn submit(
         "the order may still run. Repeat this command at this node with `--idempotency-key {key}`, which submits it \
          at most once; `dwcp orders --key {key}` shows it once it is recorded"
     );
-    let created = client.create_safeguarded_order(request, Some(&key)).await;
+    let created = match request.to_release() {
+        Ok(Some(release)) => client.create_release(&release, Some(&key)).await,
+        // The daemon explains why a request is not valid.
+        Ok(None) | Err(_) => client.create_safeguarded_order(request, Some(&key)).await,
+    };
     let order = created.map_err(|error| submission_error(error, &recovery))?;
     show_submitted(context, &order, options.submission, OnAbsence::Wait).await
 }

@@ -1,9 +1,10 @@
 //! Requests for releases.
-use hyper::StatusCode;
+use hyper::{Method, StatusCode};
 
-use super::{Client, ClientError};
+use super::{Client, ClientError, check, to_json};
 use crate::{
-    Order, ReleaseChange, ReleaseChanged, ReleaseList, RepairRequest, RepairResult, RollbackRequest, paths,
+    Order, ReleaseChange, ReleaseChanged, ReleaseList, ReleaseRequest, RepairRequest, RepairResult,
+    RollbackRequest, paths,
 };
 
 impl Client {
@@ -13,6 +14,19 @@ impl Client {
     /// Any [`ClientError`].
     pub async fn releases(&self) -> Result<ReleaseList, ClientError> {
         self.document(paths::RELEASES).await
+    }
+
+    /// `POST /api/v1/dwcp/releases`: submits a release, and returns its order. `key` is an idempotency key.
+    ///
+    /// # Errors
+    /// As [`Client::create_order`].
+    pub async fn create_release(
+        &self,
+        request: &ReleaseRequest,
+        key: Option<&str>,
+    ) -> Result<Order, ClientError> {
+        let reply = self.exchange_under(key, Method::POST, paths::RELEASES, Some(to_json(request)?)).await?;
+        check(reply.parse_with(&[StatusCode::CREATED])?)
     }
 
     /// `POST /api/v1/dwcp/releases/rollback`: puts an earlier release in force, and returns the new order.

@@ -4,5 +4,6 @@ pub(crate) mod dataset_requests;
 pub(crate) mod deadlines;
 pub(crate) mod orders;
 pub(crate) mod placement;
+pub(crate) mod release_request;
 pub(crate) mod releases;
 pub(crate) mod view;

@@ -1,4 +1,5 @@
 //! A member's state, its commands and queries by subject, and the tasks that run without an operator.
+pub mod commands;
 pub mod deadlines;
 pub mod orders;
 pub mod placement;

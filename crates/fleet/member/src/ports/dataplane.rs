@@ -118,9 +118,10 @@ impl Swarms {
         source: &LocalPath,
         options: &PartOptions,
     ) -> Result<Scan, SwarmError> {
-        match order.options.atomic {
-            Some(_) => self.scan_release(source, options).await,
-            None => self.scan(source, options).await,
+        if order.is_atomic() {
+            self.scan_release(source, options).await
+        } else {
+            self.scan(source, options).await
         }
     }
 }

@@ -18,7 +18,7 @@ pub struct Delivered {
 impl Ledger {
     /// The path of the release at each receiver, if the order is one.
     pub fn release_path(&self) -> Option<String> {
-        self.order.options.atomic.and_then(|_| self.order.arrival_path())
+        if self.order.is_atomic() { self.order.arrival_path() } else { None }
     }
 
     /// Derives the delivered tree from the ends, and from the tree that was `known` before.
@@ -45,14 +45,14 @@ impl Ledger {
     /// has hashed changed files.
     pub fn has_other_content(&self, end: &End) -> bool {
         // In a revert, each site returns to its own previous tree.
-        self.order.options.reverted().is_none()
+        self.order.reverted().is_none()
             && end.report.digest.as_deref().zip(self.digest()).is_some_and(|(own, most)| own != most)
     }
 }
 
 /// The tree that most receivers report. The `known` one counts as a report and wins a tie, so it outlasts their repairs.
 fn delivered(ledger: &Ledger, known: Option<&Delivered>) -> Option<Delivered> {
-    if let Some(target) = &ledger.order.options.release.restores {
+    if let Some(target) = ledger.order.restored() {
         return Some(Delivered { digest: target.digest.clone(), root: Some(target.root.clone()) });
     }
     let reported = ledger

@@ -131,14 +131,14 @@ impl Ledger {
 
     /// A rollback or a revert continues without its source, because the receivers keep the data.
     fn depends_on(&self, name: &str) -> bool {
-        self.role(name).is_some_and(|role| role == Role::Receiver || self.order.options.undone().is_none())
+        self.role(name).is_some_and(|role| role == Role::Receiver || self.order.undone().is_none())
     }
 
     fn add_expired(&mut self, expired: &BTreeMap<String, u64>) {
         for name in &self.order.receivers {
             if let Some(&at_ms) = expired.get(name) {
-                let is_early = self.order.options.atomic.is_some()
-                    && at_ms.saturating_sub(self.order.created_ms) < WAIT_MS_MAX;
+                let is_early =
+                    self.order.is_atomic() && at_ms.saturating_sub(self.order.created_ms) < WAIT_MS_MAX;
                 let reason = if is_early {
                     "it was unreachable, and gets a later release"
                 } else {
@@ -253,7 +253,7 @@ fn read_ledger(
     let (key, created_ms) = (record.key.to_owned(), order.created_ms);
     let mut ledger =
         Ledger { id, author: author.to_owned(), key, order, terms, revision, ends, delivered: None };
-    if ledger.order.options.keep.is_some() {
+    if ledger.order.selector().is_some() {
         let recorded = parse::<PartRecord>(parts, &part_key(id));
         let ends = recorded.filter_map(|(record, part)| Some((record.owner, part.end?))).collect();
         select_receivers(&mut ledger, known, &ends, membership);

@@ -4,8 +4,9 @@
 //! records and derives each order's state with the same rules. docs/design/orders.md describes them.
 mod change;
 mod delivered;
+mod encoding;
+mod kind;
 mod ledger;
-mod options;
 mod participant;
 mod progress;
 mod record;
@@ -23,17 +24,18 @@ mod wave;
 
 pub use change::{Change, SIGNATURE_DOMAIN, change_key};
 pub use delivered::Delivered;
+pub use kind::{DatasetTask, Kind, Merge, PlainCopy};
 pub use ledger::{Ledger, Ledgers, Membership, RawRecord, Rejected, State, read_ledgers};
-pub use options::{Atomic, Options, Reverted};
 pub use participant::{Action, Observation, WAIT_MS_MAX, expired_receivers, next_action, skipped_receivers};
 pub use progress::{END_DOMAIN, Phase, Progress, SignedEnd};
 pub(crate) use record::is_digest;
 pub use record::{
-    Dataset, End, Intent, Invalid, Location, ORDERS, OnMiss, Order, OrderId, Outcome, PARTICIPANTS_MAX,
-    PARTS, PATH_BYTES_MAX, PartRecord, Priority, Purpose, Quoted, Role, Safeguards, Terms, part_key,
+    Dataset, End, Intent, Invalid, Location, ORDERS, OnMiss, Options, Order, OrderId, Outcome,
+    PARTICIPANTS_MAX, PARTS, PATH_BYTES_MAX, PartRecord, Priority, Purpose, Quoted, Role, Safeguards, Terms,
+    part_key,
 };
 pub use release::{Readiness, readiness};
-pub use release_plan::{ReleasePlan, Restored};
+pub use release_plan::{AtomicCopy, ReleasePlan, Restored, Reverted, Rollback, Waves, Window};
 pub use report::{Difference, Omission, Report, ReportedCause, last_lines};
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};
 pub use sequence::{Claim, Clearance, Footprint, Stage, clearance};

@@ -2,8 +2,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
-use super::options::{OPTIONS_BYTES_MAX, Options};
+use super::encoding::{OrderRecord, options_json};
+use super::kind::{Kind, Merge};
 use super::report::{Report, ReportedCause};
 use super::wave::Wave;
 use crate::quote::Eta;
@@ -21,13 +23,11 @@ pub const PATH_BYTES_MAX: usize = 1024;
 pub type OrderId = u64;
 
 /// What to transfer, from which members and to which. An order is written once and never changed.
-///
-/// Unknown fields are rejected, because a member must not run an order with an option that it does not understand.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(into = "OrderRecord", try_from = "OrderRecord")]
 pub struct Order {
-    /// The command that created the order.
-    pub purpose: Purpose,
+    /// What the receivers do with the data.
+    pub kind: Kind,
     /// The members that have the data, the preferred one first. Only a data set can have several.
     pub sources: Vec<String>,
     /// The location of the data at each source.
@@ -36,16 +36,7 @@ pub struct Order {
     pub receivers: Vec<String>,
     /// The destination at each receiver.
     pub into: Location,
-    /// The data set that is transferred, if `from` or `into` is a pool.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub dataset: Option<Dataset>,
-    /// Whether receivers delete entries that the source does not have.
-    pub delete: bool,
-    /// Limits on what the order may destroy.
-    #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
-    pub safeguards: Safeguards,
-    /// Filters, metadata and other options.
-    #[serde(default, skip_serializing_if = "Options::is_empty")]
+    /// Filters and metadata.
     pub options: Options,
     /// The size of one copy at submission.
     pub bytes: u64,
@@ -57,6 +48,18 @@ pub struct Order {
     pub created_ms: u64,
     /// The terms at submission.
     pub terms: Terms,
+}
+
+/// The options that orders share with transfers.
+///
+/// They stay in the JSON of the HTTP API, and these rules do not interpret them. A member can thus list an order with an
+/// option of a later version; only a participant must understand it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Options {
+    /// The fields of a transfer's `options` that differ from their defaults.
+    pub transfer: Map<String, Value>,
+    /// The same for a transfer's `sync`.
+    pub sync: Map<String, Value>,
 }
 
 /// Limits on what an order may destroy at each receiver, as in a transfer.
@@ -268,6 +271,9 @@ pub enum Invalid {
     /// The value is not an order of this version.
     #[error("the record is not an order that this version understands")]
     Format,
+    /// The record has fields of different kinds of orders.
+    #[error("the record combines options that no kind of order has together")]
+    Kind,
     /// The record was changed after its creation.
     #[error("the record was rewritten after its submission")]
     Rewritten,
@@ -301,10 +307,8 @@ pub enum Invalid {
          does not apply to a pool"
     )]
     BackupDir,
-    /// The base is malformed, or the order is not a plain copy.
-    #[error(
-        "--base must be a path as for the destination, and cannot be combined with --atomic, whose base is the current release"
-    )]
+    /// The base is malformed.
+    #[error("--base must be a path as for the destination")]
     Base,
     /// The order cannot be a release, for this reason.
     #[error("--atomic {0}")]
@@ -329,7 +333,8 @@ pub enum Invalid {
 impl Order {
     /// Parses and checks the value of a record that `author` owns.
     pub fn decode(value: &[u8], author: &str) -> Result<Self, Invalid> {
-        let order: Self = serde_json::from_slice(value).map_err(|_| Invalid::Format)?;
+        let record: OrderRecord = serde_json::from_slice(value).map_err(|_| Invalid::Format)?;
+        let order = Self::try_from(record)?;
         order.check(author)?;
         Ok(order)
     }
@@ -349,32 +354,27 @@ impl Order {
         }
         self.from.check(&self.sources, author)?;
         self.into.check(&self.receivers, author)?;
-        if self.safeguards.max_delete.is_some() && !self.delete {
+        let Merge { delete, safeguards } = self.merge();
+        if safeguards.max_delete.is_some() && !delete {
             return Err(Invalid::MaxDelete);
         }
         // A receiver has no home directory to put in place of a tilde.
         let is_usable = |path: &str| is_text(path, PATH_BYTES_MAX) && !path.starts_with('~');
-        if self
-            .safeguards
-            .backup_dir
-            .as_ref()
-            .is_some_and(|path| !is_usable(path) || self.into == Location::Pool)
+        if safeguards.backup_dir.as_ref().is_some_and(|path| !is_usable(path) || self.into == Location::Pool)
         {
             return Err(Invalid::BackupDir);
         }
-        if self.options.to_json().len() > OPTIONS_BYTES_MAX {
+        if options_json(self).len() > OPTIONS_BYTES_MAX {
             return Err(Invalid::OptionsLength);
         }
-        let is_base_usable =
-            |path: &String| self.purpose == Purpose::Copy && self.options.atomic.is_none() && is_path(path);
-        if !self.options.base.as_ref().is_none_or(is_base_usable) {
+        if !self.base().is_none_or(is_path) {
             return Err(Invalid::Base);
         }
         super::release::check(self, author).map_err(Invalid::Atomic)?;
-        self.options.release.check(self).map_err(Invalid::Release)?;
+        self.check_plan().map_err(Invalid::Release)?;
         super::standing::check(self, author).map_err(Invalid::Keep)?;
         let uses_pool = self.from == Location::Pool || self.into == Location::Pool;
-        match &self.dataset {
+        match self.dataset() {
             Some(dataset) if uses_pool && dataset.is_valid() => Ok(()),
             None if !uses_pool => Ok(()),
             Some(_) | None => Err(Invalid::Dataset),
@@ -511,3 +511,5 @@ pub(crate) fn is_digest(text: &str) -> bool {
 
 const NAME_BYTES_MAX: usize = 255;
 const ERROR_BYTES_MAX: usize = 400;
+/// The maximum length of an order's options in JSON. Every member stores them.
+const OPTIONS_BYTES_MAX: usize = 32 << 10;

@@ -2,7 +2,7 @@
 use std::collections::BTreeSet;
 
 use super::ledger::Ledger;
-use super::record::{End, Order, Purpose};
+use super::record::{End, Order};
 use super::sequence::{arriving_name, names_directory};
 
 /// Whether a receiver that has the whole tree may switch to it.
@@ -19,7 +19,7 @@ pub enum Readiness {
 /// `ready` has the members that report the whole tree, including the one that asks.
 pub fn readiness(ledger: &Ledger, ready: &BTreeSet<String>) -> Readiness {
     let receivers = &ledger.order.receivers;
-    let percent = usize::from(ledger.order.options.ready_percent());
+    let percent = usize::from(ledger.order.ready_percent());
     let needed = (receivers.len() * percent).div_ceil(100);
     // A receiver that has switched has seen the share. The others must follow it, even if some have failed since.
     let has_switched = receivers.iter().any(|name| ledger.ends.get(name).is_some_and(End::has_arrived));
@@ -34,20 +34,15 @@ pub fn readiness(ledger: &Ledger, ready: &BTreeSet<String>) -> Readiness {
 
 /// Checks that an atomic order tells which entry its receivers replace. The error continues the option's name.
 pub(super) fn check(order: &Order, author: &str) -> Result<(), &'static str> {
-    let Some(atomic) = order.options.atomic else { return Ok(()) };
-    let (Purpose::Copy, Some(destination)) = (order.purpose, order.into.path()) else {
-        return Err("does not apply to a data set");
-    };
-    if atomic.ready_percent > 100 {
+    if !order.is_atomic() {
+        return Ok(());
+    }
+    let destination = order.into.path().ok_or("does not apply to a pool")?;
+    if order.ready_percent() > 100 {
         return Err("cannot wait for more than 100 % of the receivers");
     }
-    if order.delete || !order.safeguards.is_empty() {
-        return Err(
-            "replaces the whole tree and keeps the previous one, so omit --delete, --max-delete and --backup-dir",
-        );
-    }
     // The order that is reverted has passed the remaining checks, perhaps with another author.
-    if order.source_name().is_none() || order.options.undone().is_some() {
+    if order.source_name().is_none() || order.undone().is_some() {
         return Ok(());
     }
     if arriving_name(order, author).is_none() {
@@ -66,13 +61,11 @@ pub(super) fn check(order: &Order, author: &str) -> Result<(), &'static str> {
 #[cfg(test)]
 mod tests {
     use super::super::tests::order;
-    use super::super::{Atomic, Invalid, Location, Outcome, Terms};
+    use super::super::{AtomicCopy, Invalid, Kind, Location, Outcome, Terms};
     use super::*;
 
     fn release(ready_percent: u8) -> Order {
-        let mut order = order();
-        order.options.atomic = Some(Atomic { ready_percent, reverts: None });
-        order
+        Order { kind: Kind::AtomicCopy(AtomicCopy { ready_percent, ..AtomicCopy::default() }), ..order() }
     }
 
     #[test]
@@ -106,7 +99,6 @@ mod tests {
         assert_eq!(release(100).check("rome"), Ok(()));
         for order in [
             release(101),
-            Order { delete: true, ..release(0) },
             Order { from: Location::Export("/srv/builds".into()), ..release(0) },
             Order { into: Location::Export("data/file".into()), ..release(0) },
         ] {

@@ -75,7 +75,7 @@ impl Footprint {
         let is_directory = names_directory(destination);
         let name = if is_directory { arriving_name(order, author).unwrap_or_default() } else { "" };
         self.push(&format!("{destination}/{name}"));
-        let Some(backup_dir) = &order.safeguards.backup_dir else { return };
+        let Some(backup_dir) = &order.merge().safeguards.backup_dir else { return };
         if backup_dir.starts_with('/') {
             return self.push(backup_dir);
         }
@@ -118,7 +118,7 @@ pub(super) fn names_directory(path: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::order;
+    use super::super::tests::{merging, order};
     use super::super::{Location, Safeguards};
     use super::*;
 
@@ -157,7 +157,7 @@ mod tests {
     fn the_backup_directory_is_part_of_the_footprint() {
         let safeguards = Safeguards { max_delete: None, backup_dir: Some("../old".into()) };
         let mut backing_up = Footprint::default();
-        backing_up.add(&Order { safeguards, ..order() }, "rome", "/d/live/");
+        backing_up.add(&merging(false, safeguards), "rome", "/d/live/");
         assert!(backing_up.overlaps(&footprint("e/a/ /d/old/", "rome")));
         assert!(!backing_up.overlaps(&footprint("e/a/ /d/other/", "rome")));
     }

@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::kind::Kind;
 use super::ledger::{Ledger, Ledgers, Membership, State};
 use super::participant::{Action, Observation};
-use super::record::{End, Intent, Location, Order, OrderId, Outcome, Purpose, Role};
+use super::record::{End, Intent, Location, Order, OrderId, Outcome, Role};
+use super::release_plan::Window;
 
 /// What makes an order a standing order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,22 +34,12 @@ pub struct Watched {
 }
 
 impl Order {
-    /// The version, if the source is watched.
-    pub fn watched(&self) -> Option<Watched> {
-        self.options.keep.as_ref()?.watched
-    }
-
-    /// The selector, if this is a standing order.
-    pub fn selector(&self) -> Option<&str> {
-        self.options.keep.as_ref().map(|keep| keep.to.as_str())
-    }
-
     /// The order as its record has it. Members derive the receivers of a standing order from its selector, so the record
     /// lists only the first ones.
     #[must_use]
     pub fn as_recorded(&self) -> Self {
         let mut order = self.clone();
-        if order.options.keep.is_some() {
+        if order.selector().is_some() {
             order.receivers.truncate(LISTED_RECEIVERS_MAX);
         }
         order
@@ -55,7 +47,7 @@ impl Order {
 
     /// Whether a ledger's order was read from a record with the order `recorded`.
     pub(super) fn is_same_record(&self, recorded: &Self) -> bool {
-        if self.options.keep.is_none() {
+        if self.selector().is_none() {
             return self == recorded;
         }
         *self == Self { receivers: self.receivers.clone(), ..recorded.clone() }
@@ -64,10 +56,15 @@ impl Order {
     /// The order without the fields that its request does not determine.
     pub(super) fn as_requested(&self) -> Self {
         let mut order = self.clone();
-        order.options.release.switch_at_ms = None;
-        order.options.release.window_ms = None;
-        if let Some(keep) = &mut order.options.keep {
-            keep.watched = keep.watched.map(|_| Watched::default());
+        if let Kind::Release(plan) = &mut order.kind {
+            plan.window = Window::default();
+        } else if let Kind::AtomicCopy(copy) = &mut order.kind {
+            copy.switch_at_ms = None;
+        }
+        if let Some(watched) = order.watched_mut() {
+            *watched = Watched::default();
+        }
+        if order.selector().is_some() {
             order.receivers.clear();
         }
         order
@@ -78,8 +75,10 @@ impl Ledger {
     /// Whether this is a standing order that was not cancelled or replaced, and whose source still takes part. A
     /// watched order outlives a failure of its source, because the next version may succeed.
     pub fn is_in_force(&self) -> bool {
-        let Some(keep) = &self.order.options.keep else { return false };
-        let is_recoverable = |end: &End| keep.watched.is_some() && end.outcome == Outcome::Failed;
+        if self.order.selector().is_none() {
+            return false;
+        }
+        let is_recoverable = |end: &End| self.order.watched().is_some() && end.outcome == Outcome::Failed;
         let mut source_ends = self.order.sources.iter().filter_map(|name| self.ends.get(name));
         self.terms.intent != Intent::Cancel && source_ends.all(is_recoverable)
     }
@@ -120,7 +119,7 @@ impl Ledger {
 /// that merge different sources into one directory all stay. Between two releases, their record decides instead.
 pub fn replaced_by<'a>(order: &Order, author: &str, ledgers: &'a Ledgers) -> Vec<&'a Ledger> {
     let is_replaced = |earlier: &&Ledger| {
-        let are_releases = order.options.atomic.is_some() && earlier.order.options.atomic.is_some();
+        let are_releases = order.is_atomic() && earlier.order.is_atomic();
         !are_releases && earlier.author == author && earlier.is_in_force() && replaces(order, &earlier.order)
     };
     ledgers.values().map(AsRef::as_ref).filter(is_replaced).collect()
@@ -135,24 +134,20 @@ pub fn replacement<'a>(ended: &Ledger, ledgers: &'a Ledgers) -> Option<&'a Ledge
 }
 
 fn replaces(later: &Order, earlier: &Order) -> bool {
-    let (Some(later_keep), Some(earlier_keep)) = (&later.options.keep, &earlier.options.keep) else {
-        return false;
-    };
     let has_same_source = earlier.sources == later.sources && earlier.from == later.from;
-    let replaces_everything = later.delete || later.options.atomic.is_some();
-    earlier_keep.to == later_keep.to
+    let replaces_everything = later.merge().delete || later.is_atomic();
+    later.selector().is_some()
+        && earlier.selector() == later.selector()
         && earlier.arrival_path() == later.arrival_path()
         && (has_same_source || replaces_everything)
 }
 
 /// Checks that an order can stay in force.
 pub(super) fn check(order: &Order, author: &str) -> Result<(), &'static str> {
-    let Some(keep) = &order.options.keep else { return Ok(()) };
-    let is_copy = order.purpose == Purpose::Copy && order.options.reverted().is_none();
-    if !is_copy || order.dataset.is_some() || !matches!(order.into, Location::Export(_)) {
+    if order.selector().is_some() && !matches!(order.into, Location::Export(_)) {
         return Err("--keep applies only to a replication into exports");
     }
-    if keep.watched.is_some() && order.sources != [author] {
+    if order.watched().is_some() && order.sources != [author] {
         return Err("--watch observes the source's files, so run the command on the source");
     }
     Ok(())
@@ -165,16 +160,16 @@ pub(super) fn select_receivers(
     recorded: &BTreeMap<&str, End>,
     membership: &impl Membership,
 ) {
-    let (Some(keep), Some(source)) = (&ledger.order.options.keep, ledger.order.sources.first().cloned())
+    let (Some(selector), Some(source)) = (ledger.order.selector(), ledger.order.sources.first().cloned())
     else {
         return;
     };
-    let mut receivers = membership.selected(&keep.to);
+    let mut receivers = membership.selected(selector);
     receivers.retain(|name| *name != source);
     if let Some(end) = recorded.get(source.as_str()) {
         ledger.add_end(&source, end.clone());
     }
-    if ledger.keeps_parts() && (membership.is_member(&source) || ledger.order.options.undone().is_some()) {
+    if ledger.keeps_parts() && (membership.is_member(&source) || ledger.order.undone().is_some()) {
         // A re-installed node has the name of its predecessor but not its data, so only current records count.
         ledger.ends.clear();
     } else {
@@ -199,9 +194,9 @@ pub(super) fn next_action(
     }
     let serve = if ledger.state() == State::Paused { Action::Pause } else { Action::Run };
     match (role, &observation.denial) {
-        (Role::Source, Some(_)) if ledger.order.options.undone().is_some() => Some(Action::Stop),
+        (Role::Source, Some(_)) if ledger.order.undone().is_some() => Some(Action::Stop),
         // A release must outlast an export that is missing for a moment.
-        (Role::Source, Some(_)) if ledger.order.options.atomic.is_some() => Some(Action::Wait),
+        (Role::Source, Some(_)) if ledger.order.is_atomic() => Some(Action::Wait),
         (Role::Source, Some(denial)) => {
             Some(Action::from(End::new(Outcome::Denied, observation.now_ms, denial)))
         }

@@ -15,14 +15,11 @@ fn names(text: &str) -> Vec<String> {
 
 pub(crate) fn order() -> Order {
     Order {
-        purpose: Purpose::Copy,
+        kind: Kind::Copy(PlainCopy::default()),
         sources: names("paris"),
         from: Location::Export("builds/v42".into()),
         receivers: names("lima lyon oslo"),
         into: Location::Export("data/".into()),
-        dataset: None,
-        delete: false,
-        safeguards: Default::default(),
         options: Default::default(),
         bytes: 1000,
         entries: 3,
@@ -30,6 +27,10 @@ pub(crate) fn order() -> Order {
         created_ms: 0,
         terms: Terms::default(),
     }
+}
+
+pub(super) fn merging(delete: bool, safeguards: Safeguards) -> Order {
+    Order { kind: Kind::Copy(PlainCopy { merge: Merge { delete, safeguards }, base: None }), ..order() }
 }
 
 fn end(outcome: Outcome) -> End {
@@ -111,16 +112,16 @@ impl Tables {
 
 #[test]
 fn malformed_orders_are_rejected() {
-    let dataset = Some(Dataset { name: "scan".into(), id: 1, manifest: None });
+    let kind = Kind::DataSet(
+        Dataset { name: "scan".into(), id: 1, manifest: None },
+        DatasetTask::Fetch(Merge::default()),
+    );
     let export = |path: &str| Location::Export(path.into());
     let backing_up = |path: &str| Safeguards { max_delete: None, backup_dir: Some(path.into()) };
     for (order, reason) in [
-        (
-            Order { safeguards: Safeguards { max_delete: Some(1), backup_dir: None }, ..order() },
-            Invalid::MaxDelete,
-        ),
-        (Order { safeguards: backing_up("~/old"), ..order() }, Invalid::BackupDir),
-        (Order { safeguards: backing_up(""), ..order() }, Invalid::BackupDir),
+        (merging(false, Safeguards { max_delete: Some(1), backup_dir: None }), Invalid::MaxDelete),
+        (merging(false, backing_up("~/old")), Invalid::BackupDir),
+        (merging(false, backing_up("")), Invalid::BackupDir),
         (Order { receivers: Vec::new(), ..order() }, Invalid::Participants),
         (
             Order { receivers: (0..PARTICIPANTS_MAX).map(|n| n.to_string()).collect(), ..order() },
@@ -137,12 +138,12 @@ fn malformed_orders_are_rejected() {
             Invalid::Local,
         ),
         (Order { into: Location::Pool, ..order() }, Invalid::Dataset),
-        (Order { dataset: dataset.clone(), ..order() }, Invalid::Dataset),
+        (Order { kind: kind.clone(), ..order() }, Invalid::Dataset),
     ] {
         assert_eq!(order.check("rome"), Err(reason), "{order:?}");
     }
     let (sources, into) = (names("paris bern"), Location::Local("/srv/in".into()));
-    let fetch = Order { sources, from: Location::Pool, receivers: names("rome"), into, dataset, ..order() };
+    let fetch = Order { sources, from: Location::Pool, receivers: names("rome"), into, kind, ..order() };
     assert_eq!(fetch.check("rome"), Ok(()));
     let newer = serde_json::to_string(&order()).unwrap().replacen('{', r#"{"exclude":["*.key"],"#, 1);
     assert_eq!(Order::decode(newer.as_bytes(), "rome"), Err(Invalid::Format));

@@ -20,16 +20,16 @@ impl Order {
 /// that it knows. If two disagree, more data is sent, but the result is the same.
 pub fn base_path(ledger: &Ledger, known: &Ledgers) -> Option<String> {
     let order = &ledger.order;
-    if let Some(base) = &order.options.base {
+    if let Some(base) = order.base() {
         return Some(normalized(base));
     }
-    if order.options.atomic.is_some() {
+    if order.is_atomic() {
         return order.arrival_path();
     }
     // Only the source of an earlier order has the history against which a delta can be made.
     let is_candidate = |earlier: &&Ledger| {
-        order.purpose == Purpose::Copy
-            && earlier.order.purpose == Purpose::Copy
+        order.purpose() == Purpose::Copy
+            && earlier.order.purpose() == Purpose::Copy
             && earlier.order.sources == order.sources
     };
     let score = |earlier: &Ledger| {
@@ -91,8 +91,7 @@ pub fn retryable_receivers(ledger: &Ledger, known: &Ledgers) -> Vec<String> {
             has_or_gets(later, name) && !(has_failed && later.order.from == ledger.order.from)
         };
         // Such a receiver only needs to run its hook again.
-        let has_switched =
-            ledger.order.options.atomic.is_some() && ledger.ends.get(*name).is_some_and(End::has_arrived);
+        let has_switched = ledger.order.is_atomic() && ledger.ends.get(*name).is_some_and(End::has_arrived);
         !has_switched
             && !matches!(outcome, Some(Outcome::Done | Outcome::Withdrawn))
             && !overlapping.iter().any(is_superseded)

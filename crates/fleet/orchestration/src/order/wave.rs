@@ -28,6 +28,6 @@ impl Wave {
 impl Ledger {
     /// The current step, unless the release has no waves or has passed them all.
     pub fn current_step(&self) -> Option<Step> {
-        self.order.options.release.steps.get(usize::from(self.terms.wave.step)).copied()
+        self.order.waves().steps.get(usize::from(self.terms.wave.step)).copied()
     }
 }

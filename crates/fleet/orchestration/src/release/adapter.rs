@@ -95,7 +95,7 @@ fn note_cancellations(group: &mut Group, recorded: &Ledgers) {
 
 /// Marks a release that an exchange, or the rollback of another record, has undone.
 fn note_undoing(groups: &mut [Group], ledger: &Ledger, recorded: &Ledgers) {
-    let Some(id) = ledger.order.options.undone() else { return };
+    let Some(id) = ledger.order.undone() else { return };
     // Any member could name an order as undone, so that counts only once the order has ended.
     let is_open = recorded.get(&id).is_some_and(|undone| undone.is_open());
     let has_failed = ledger.state().is_final() && ledger.done_receivers().next().is_none();
@@ -147,7 +147,7 @@ impl Catalog {
             };
             let is_repeat = latest.id > ledger.id
                 && latest.has_tree_of(&release)
-                && order.order.options.undone().is_none()
+                && order.order.undone().is_none()
                 && order.order.receivers == ledger.order.receivers;
             let is_in_force = self.carrier(group, latest).is_some_and(Ledger::is_in_force);
             let is_replaced =

@@ -26,7 +26,7 @@ impl Candidate {
         others.retain(|site| site.is_coming());
         let free = self.places(step, &placed, others.len()).saturating_sub(placed.len()).min(others.len());
         // A wave consists of sites that are present at the time of the switch.
-        let is_filled = free == 0 || self.release.plan().is_window_open(now_ms);
+        let is_filled = free == 0 || self.release.order.window().is_open(now_ms);
         if free > 0 && is_filled {
             // A site proves nothing if it has no hook, or if its hook fails with every release.
             others.sort_by_cached_key(|site| {
@@ -50,7 +50,7 @@ impl Candidate {
 
     /// The number of sites that the wave should have.
     fn places(&self, step: Step, placed: &[&Evidence<'_>], others: usize) -> usize {
-        let has_named_canaries = self.wave == 0 && self.release.plan().canaries.is_some();
+        let has_named_canaries = self.wave == 0 && self.release.order.waves().canaries.is_some();
         if has_named_canaries || self.is_waived {
             return 0;
         }

@@ -105,7 +105,7 @@ impl Catalog {
             // The window protects a running application, so it delays neither a first tree nor a repair.
             let is_upgrade = trees.runs.as_ref().is_some_and(|tree| tree.order < release.id)
                 && !trees.has_tried(release.id);
-            release.plan().is_window_open(now_ms) || (!is_upgrade && group.origin != Origin::Once)
+            release.order.window().is_open(now_ms) || (!is_upgrade && group.origin != Origin::Once)
         });
         let stable = offers.last().filter(|offer| offer.candidate.is_none()).copied();
         Some(Assignment { desired: *offers.first()?, target, stable, may_switch, held_at_ms })
@@ -121,7 +121,7 @@ impl Catalog {
     /// The paths at which the author of an order holds the waves of the same selector.
     pub fn paths_with_held_waves<'a>(&'a self, ledger: &'a Ledger) -> impl Iterator<Item = &'a String> {
         // A hold of the waves stops no rollback.
-        let selector = if ledger.order.options.undone().is_none() { ledger.order.selector() } else { None };
+        let selector = if ledger.order.undone().is_none() { ledger.order.selector() } else { None };
         let is_held = move |group: &&Group| {
             group.record.are_waves_held()
                 && group.author == ledger.author
@@ -159,7 +159,7 @@ impl Catalog {
         let standing = offers.iter().find(|offer| offer.is_standing_stable()).and_then(|offer| offer.carrier);
         offers.retain(|offer| {
             // A failed release is still what the operator wants, but an exchange fails if the operator was mistaken.
-            let is_exchange = offer.release.order.options.reverted().is_some();
+            let is_exchange = offer.release.order.reverted().is_some();
             let is_mistake = is_exchange && offer.end(site).is_some_and(|end| !end.has_arrived());
             // A rollback yields to the other groups, but not to an earlier single order.
             let is_outdated =

@@ -109,7 +109,7 @@ impl Candidate {
 
     /// Whether the author should abort it.
     pub fn needs_abort(&self) -> bool {
-        self.release.plan().auto_rollback && self.halt_cause() == Some(HaltCause::HookFailed)
+        self.release.order.auto_rollback() && self.halt_cause() == Some(HaltCause::HookFailed)
     }
 
     /// Whether a halt or an operator keeps further sites from switching.
@@ -198,6 +198,6 @@ impl Candidate {
     }
 
     fn budget(&self) -> usize {
-        self.release.plan().max_failures.into()
+        self.release.order.waves().max_failures.into()
     }
 }

@@ -122,7 +122,8 @@ impl Group {
         };
         sites.retain(|name| membership.is_member(name) && !release.order.sources.contains(name));
         self.sites = sites.into_iter().collect();
-        self.canaries = release.plan().canaries.iter().flat_map(|it| membership.selected(it)).collect();
+        self.canaries =
+            release.order.waves().canaries.iter().flat_map(|it| membership.selected(it)).collect();
     }
 }
 
@@ -141,7 +142,7 @@ impl Catalog {
         let lost = BTreeSet::from_iter(unrecorded.filter(|it| stored.predates(it)).map(|it| it.id));
         // The author knows nothing of a lost release, so a replay of it would give this member another state.
         let known = archive.iter().filter(|(id, _)| !lost.contains(id)).chain(&recorded);
-        let known = known.filter(|(_, it)| it.order.options.atomic.is_some());
+        let known = known.filter(|(_, it)| it.order.is_atomic());
         let known: Ledgers = known.map(|(id, ledger)| (*id, Arc::clone(ledger))).collect();
         let mut groups: Vec<Group> = stored
             .records
@@ -260,7 +261,7 @@ impl Catalog {
         let is_own = ledger.author == group.author
             && ledger.order.from == release.order.from
             && ledger.order.into == release.order.into
-            && ledger.order.options.atomic.is_some();
+            && ledger.order.is_atomic();
         (is_own && ledger.terms.intent != Intent::Cancel).then_some(ledger)
     }
 

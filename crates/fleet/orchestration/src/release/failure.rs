@@ -22,7 +22,7 @@ pub struct Failure {
 impl Record {
     /// The newest release that is not a rollback.
     pub fn last_sent(&self) -> Option<&Release> {
-        self.releases().filter(|release| release.plan().restores.is_none()).max_by_key(|release| release.id)
+        self.releases().filter(|release| release.order.restored().is_none()).max_by_key(|release| release.id)
     }
 
     /// That release, if it has failed and was given up.

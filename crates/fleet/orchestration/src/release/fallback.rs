@@ -29,7 +29,7 @@ impl Catalog {
     /// Whether an exchange that undoes the order `reverted` returns to the previous tree, and not to a proven one.
     pub fn returns_to_previous(&self, trees: &Trees, reverted: OrderId) -> bool {
         // Undoing an exchange asks for the very tree that it has replaced.
-        let is_exchange = self.order(reverted).is_some_and(|it| it.order.options.reverted().is_some());
+        let is_exchange = self.order(reverted).is_some_and(|it| it.order.reverted().is_some());
         // The site has switched under version 0.6.0, so it knows only which trees have failed.
         let may_work = || !trees.kept.first().is_some_and(|digest| self.has_failed_with(trees, digest));
         is_exchange || (trees.proven.is_none() && may_work())
@@ -38,7 +38,7 @@ impl Catalog {
     /// Whether the order of `ledger` aborts a candidate by delivering a tree again that has failed at a site. An operator can
     /// still ask for that tree, by repairing the site once the order has ended there.
     pub fn returns_to_failure(&self, trees: &Trees, ledger: &Ledger) -> bool {
-        let Some(restored) = &ledger.order.options.release.restores else { return false };
+        let Some(restored) = ledger.order.restored() else { return false };
         let has_ended = |fate| {
             let Some((group, _)) = self.release(ledger.id) else { return false };
             group

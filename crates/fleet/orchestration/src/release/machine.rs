@@ -186,7 +186,7 @@ impl Record {
         let stamp = self.submitted_stamp.take();
         let mut release = Release { created_by: operator.clone(), ..Release::of(ledger) };
         let is_once = ledger.order.selector().is_none();
-        if release.plan().restores.is_none() && !is_once {
+        if release.order.restored().is_none() && !is_once {
             self.supersede();
             self.candidate = Some(Candidate {
                 held_at_ms: self.waves_held_at_ms.take(),
@@ -243,7 +243,7 @@ impl Record {
         if candidate.held_at_ms.is_some() {
             return Err(Refusal::Held);
         }
-        let last = candidate.release.plan().steps.len().saturating_sub(1) as u8;
+        let last = candidate.release.order.waves().steps.len().saturating_sub(1) as u8;
         let is_last = candidate.wave >= last;
         if is_last && candidate.release.has_arrived {
             self.make_stable();

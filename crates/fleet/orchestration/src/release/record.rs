@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::candidate::Candidate;
 use super::failure::Failure;
 use super::selector::canonical;
-use crate::order::{Delivered, Ledger, Order, OrderId, ReleasePlan, is_digest};
+use crate::order::{Delivered, Ledger, Order, OrderId, is_digest};
 
 /// The table of the records and of the sites' reports. Released versions reject a write to a table that they do not know,
 /// but in this one they skip every value that is not a rollout.
@@ -176,10 +176,10 @@ impl Record {
             let order = &release.order;
             release.precedence <= release.id
                 && release.id <= record.last_order
-                && order.options.atomic.is_some()
+                && order.is_atomic()
                 && order.arrival_path().as_ref() == Some(&record.path)
                 && order.selector().map(canonical).as_ref() == Some(&record.selector)
-                && release.plan().check(order).is_ok()
+                && order.check_plan().is_ok()
                 && release.digest().is_none_or(is_digest)
         };
         let is_text = [&record.path, &record.selector].iter().all(|text| !text.contains(char::is_control));
@@ -209,9 +209,9 @@ impl Release {
         }
     }
 
-    /// Its name, waves and other options.
-    pub fn plan(&self) -> &ReleasePlan {
-        &self.order.options.release
+    /// Its name, if it has one.
+    pub fn name(&self) -> Option<&str> {
+        self.order.release_name()
     }
 
     /// The digest of its tree, if that is known.
@@ -223,9 +223,7 @@ impl Release {
     pub fn is_called(&self, text: &str) -> bool {
         let has_digest =
             |digest: &str| text.len() >= super::DIGEST_DIGITS_MIN && digest.starts_with(&text.to_lowercase());
-        self.plan().name.as_deref() == Some(text)
-            || text.parse() == Ok(self.id)
-            || self.digest().is_some_and(has_digest)
+        self.name() == Some(text) || text.parse() == Ok(self.id) || self.digest().is_some_and(has_digest)
     }
 
     /// Whether both are known to have the same tree.

@@ -76,7 +76,7 @@ impl Check<'_> {
             }
             has_returned |= end.report.has_hook_failed && id < ledger.id && !is_given_up;
         } else if ledger.keeps_parts() && self.should_reopen(catalog) {
-            let is_asked = self.trigger == Trigger::Repair || ledger.order.options.release.auto_repair;
+            let is_asked = self.trigger == Trigger::Repair || ledger.order.auto_repair();
             return if is_asked && matches!(found, Found::Edited(_)) {
                 Remedy::Repair
             } else {
@@ -146,10 +146,10 @@ impl Check<'_> {
             _ if was_skipped => true,
             // If too few sites were ready, each retry on its own would fail again.
             _ if !end.has_arrived() => {
-                may_retry && (ledger.order.options.ready_percent() == 0 || ledger.delivered.is_some())
+                may_retry && (ledger.order.ready_percent() == 0 || ledger.delivered.is_some())
             }
             Found::Intact => false,
-            Found::Edited(_) => may_retry && ledger.order.options.release.auto_repair,
+            Found::Edited(_) => may_retry && ledger.order.auto_repair(),
             Found::Unlisted | Found::Other(_) => has_inventory,
             Found::Missing => true,
         }

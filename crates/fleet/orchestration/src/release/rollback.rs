@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::catalog::{Catalog, Group, Origin};
 use super::record::{Fate, Record, Release};
 use super::selector::{canonical, includes};
-use crate::order::{Atomic, Keep, Ledger, Options, Order, OrderId, ReleasePlan, Restored, Role, Terms};
+use crate::order::{Kind, Ledger, Order, OrderId, Restored, Role, Rollback, Terms};
 
 /// The shortest start of a digest that identifies a release.
 pub const DIGEST_DIGITS_MIN: usize = 8;
@@ -58,7 +58,7 @@ impl Catalog {
     /// The releases that a name, an order's ID or the start of a digest can mean for a group. It returns the newest one of
     /// each tree, so more than one result is an ambiguity.
     pub fn find_releases(&self, group: &Group, wanted: &str) -> Vec<Release> {
-        let has_name = |it: &Release| it.plan().name.as_deref() == Some(wanted);
+        let has_name = |it: &Release| it.name() == Some(wanted);
         // A wider group may use the same names for its own builds.
         let has_own_name = |it: &Release| {
             has_name(it) && it.order.selector().map(canonical).as_ref() == Some(&group.record.selector)
@@ -90,7 +90,7 @@ impl Catalog {
         let latest = group.record.latest()?;
         let history = self.history(group);
         // Reverting a rollback returns to what it has replaced.
-        if let Some(undone) = latest.order.options.undone() {
+        if let Some(undone) = latest.order.undone() {
             return history.into_iter().find(|earlier| earlier.id == undone);
         }
         if let Some(stable) = group.record.stable.as_ref().filter(|stable| !stable.has_tree_of(latest)) {
@@ -129,18 +129,9 @@ impl Catalog {
                     .or((!it.is_abridged).then_some(&it.order))?;
                 Some((it, it.tree.as_ref()?.root.clone()?, order))
             })?;
-        let order = release.plan().restores.as_ref().map_or(release.id, |restored| restored.order);
+        let order = release.order.restored().map_or(release.id, |restored| restored.order);
         // No option of a candidate survives it.
         let stable = group.record.stable.as_ref().unwrap_or(target);
-        let plan = ReleasePlan {
-            name: target.plan().name.clone(),
-            // A repair moves away what the filters do not protect, so it is safe only with the filters that came with it.
-            auto_repair: sent.options.release.auto_repair && stable.plan().auto_repair,
-            // A site that has rejected the target before must be able to do so again.
-            auto_rollback: target.plan().auto_rollback,
-            restores: Some(Restored { order, root, digest, replaces: latest.id }),
-            ..ReleasePlan::default()
-        };
         let mut receivers: Vec<String> = group.sites.iter().cloned().collect();
         if group.origin == Origin::Once {
             receivers.retain(|site| !self.is_taken(group, latest, site));
@@ -152,12 +143,15 @@ impl Catalog {
         Some(Order {
             sources: if is_receiver { latest.order.sources.clone() } else { sent.sources.clone() },
             receivers,
-            options: Options {
-                atomic: Some(Atomic::default()),
-                keep: Some(Keep { to, watched: None }),
-                release: plan,
-                ..sent.options.clone()
-            },
+            kind: Kind::Rollback(Rollback {
+                to,
+                restores: Restored { order, root, digest, replaces: latest.id },
+                name: target.name().map(str::to_owned),
+                // A repair moves away what the filters do not protect, so it is safe only with the filters that came with it.
+                auto_repair: sent.auto_repair() && stable.order.auto_repair(),
+                // A site that has rejected the target before must be able to do so again.
+                auto_rollback: target.order.auto_rollback(),
+            }),
             terms: Terms { priority: terms.priority, ..Terms::default() },
             ..sent.clone()
         })

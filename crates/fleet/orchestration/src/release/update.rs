@@ -25,7 +25,7 @@ impl Catalog {
                 candidate.published = candidate.as_terms(ledger);
                 terms.wave = candidate.published;
             } else if record.stable.as_ref().is_some_and(|stable| stable.id == ledger.id) {
-                terms.wave = Wave { step: ledger.order.options.release.steps.len() as u8, ..terms.wave };
+                terms.wave = Wave { step: ledger.order.waves().steps.len() as u8, ..terms.wave };
                 // The watch would send the aborted tree again.
                 terms.is_unwatched |= ledger.order.watched().is_some() && record.aborted().is_some();
             } else {
@@ -38,10 +38,12 @@ impl Catalog {
 
     /// The write that accompanies a new order, if that is a standing release.
     pub fn submission(&self, author: &str, order: &Order, now_ms: u64) -> Option<Update> {
-        order.options.atomic?;
+        if !order.is_atomic() {
+            return None;
+        }
         let empty = Record::new(order.arrival_path()?, order.selector()?);
         let own = self.group(author, &empty);
-        let Some(undone) = order.options.undone() else {
+        let Some(undone) = order.undone() else {
             // A site that was held must not switch only because the hub was replaced.
             let departed = self.group("", &empty).map(|group| &group.record);
             let holds = departed.map(|record| record.holds.clone()).unwrap_or_default();
@@ -86,7 +88,7 @@ impl Catalog {
                 .values()
                 .all(|end| end.outcome == Outcome::Done && end.report.difference.is_none());
         let is_same = ledger.order.is_same_request(order)
-            && ledger.order.options.release == order.options.release
+            && ledger.order.window() == order.window()
             && ledger.terms.intent == Intent::Run
             && ledger.terms.priority == order.terms.priority
             && ledger.terms.deadline_ms == order.terms.deadline_ms;
@@ -110,7 +112,7 @@ impl Catalog {
     /// A rollback of named sites that all have a later release. No command repeats its selector, so it would stay in force.
     fn spent_rollback(&self, group: &Group) -> Option<OrderId> {
         let record = &group.record;
-        let stable = record.stable.as_ref().filter(|it| it.plan().restores.is_some())?;
+        let stable = record.stable.as_ref().filter(|it| it.order.restored().is_some())?;
         let has_moved_on = |site: &String| {
             self.offers(&record.path, site).iter().any(|offer| {
                 let is_settled = offer.group.origin != Origin::Once

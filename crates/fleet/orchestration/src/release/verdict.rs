@@ -170,8 +170,9 @@ fn judge<'a>(site: &'a str, trees: Trees, assignment: &Assignment<'a>) -> Verdic
         }
         condition => condition,
     };
-    let plan = desired.release.plan();
-    let is_staged = desired.candidate.is_some() && (!plan.steps.is_empty() || plan.switch_at_ms.is_some());
+    let order = &desired.release.order;
+    let is_staged =
+        desired.candidate.is_some() && (!order.waves().steps.is_empty() || order.window().start_ms.is_some());
     let is_on_stable = stable.is_some_and(|stable| condition_of(&stable) == Condition::Current);
     let is_on_schedule = match condition {
         Condition::Unfinished => is_staged && (is_on_stable || is_switching(&trees, desired.release.id)),

@@ -21,7 +21,7 @@ pub struct Tick<'a> {
 impl Candidate {
     /// The current wave, unless the release has none or has passed them all.
     pub fn step(&self) -> Option<Step> {
-        self.release.plan().steps.get(usize::from(self.wave)).copied()
+        self.release.order.waves().steps.get(usize::from(self.wave)).copied()
     }
 
     /// Whether a site may switch at this time.
@@ -32,7 +32,7 @@ impl Candidate {
             Some(HaltCause::Unreachable) => !self.silent.contains(site),
             Some(HaltCause::HookFailed) => true,
         };
-        let is_open = self.held_at_ms.is_none() && self.release.plan().is_window_open(now_ms);
+        let is_open = self.held_at_ms.is_none() && self.release.order.window().is_open(now_ms);
         is_open && !is_halted && self.admits(site, is_canary)
     }
 
@@ -55,7 +55,7 @@ impl Candidate {
 
     /// Whether it should become the stable release. Without waves, the first success decides that.
     pub(super) fn has_passed(&self) -> bool {
-        let has_waves = !self.release.plan().steps.is_empty();
+        let has_waves = !self.release.order.waves().steps.is_empty();
         self.step().is_none() && (has_waves || (self.has_succeeded && !self.is_stopped()))
     }
 

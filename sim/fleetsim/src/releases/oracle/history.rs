@@ -162,7 +162,7 @@ impl History {
             .filter_map(|it| Some((it.serial, serde_json::from_slice::<Order>(&it.value).ok()?)));
         let (id, order) =
             orders.filter(|(_, order)| build_of(order) == switch.build).min_by_key(|(id, _)| *id)?;
-        if order.options.undone().is_some() || (id != switch.order && self.has_rolled_back) {
+        if order.undone().is_some() || (id != switch.order && self.has_rolled_back) {
             return None;
         }
         let released = &self.builds[&switch.build];

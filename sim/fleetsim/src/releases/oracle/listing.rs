@@ -80,9 +80,8 @@ fn check_site(context: &mut Context<'_>, destinations: &[ReleaseDestination], in
 /// The fleet halts at its budget of new failures, and a failure stays visible until the next release.
 fn check_failures(context: &mut Context<'_>, destinations: &[ReleaseDestination], record: &Record) {
     let Context { world, history, .. } = *context;
-    let sent = |record: &Record| {
-        record.releases().filter(|it| it.order.options.undone().is_none()).map(|it| it.id).max()
-    };
+    let sent =
+        |record: &Record| record.releases().filter(|it| it.order.undone().is_none()).map(|it| it.id).max();
     let newest = history.records.values().filter_map(sent).max();
     let Some(release) = record.releases().find(|release| Some(release.id) == newest) else { return };
     let build = build_of(&release.order);

@@ -22,8 +22,7 @@ pub(super) fn check_first_switch(context: &mut Context<'_>, switch: FirstSwitch,
     context.require(is_selected, "a site has got the build of another group", switch);
     // The window does not delay a site's first tree.
     let is_upgrade = node.trees.current.as_ref().is_some_and(|tree| (1..delivery.id).contains(&tree.order));
-    let is_timely =
-        !is_upgrade || site.is_disturbed || delivery.order.options.release.is_window_open(node.unix_ms());
+    let is_timely = !is_upgrade || site.is_disturbed || delivery.order.window().is_open(node.unix_ms());
     context.require(is_timely, "a site has switched outside its window", switch);
 }
 

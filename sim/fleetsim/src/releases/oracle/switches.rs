@@ -124,7 +124,7 @@ fn is_plain_rollback(world: &World, id: u64) -> bool {
     let records = world.cluster.records();
     let record = records.table(ORDERS).find(|record| record.serial == id);
     let order = record.and_then(|record| serde_json::from_slice::<Order>(&record.value).ok());
-    order.is_some_and(|order| order.options.undone().is_some() && !order.options.release.auto_rollback)
+    order.is_some_and(|order| order.undone().is_some() && !order.auto_rollback())
 }
 
 const INTERRUPTIONS_MAX: u32 = 5;

@@ -52,7 +52,7 @@ pub(crate) async fn admit(fleet: &Rc<Fleet>, order: &Order) -> Result<Admission,
         fleet.runtime.spawn_detached(async move { probe_links(&own, &local, &demand).await });
     }
     // A refused `store` must leave no data set behind, so it gets its verdict before it starts.
-    if demand.deadline_ms.is_some() && order.purpose == Purpose::Copy && needs_probes(fleet, &demand) {
+    if demand.deadline_ms.is_some() && order.purpose() == Purpose::Copy && needs_probes(fleet, &demand) {
         let mut offer = offer(fleet, &local, demand.clone(), Forecasts::Recent).await?;
         // Configured limits or an unreachable participant refuse an order whatever its links carry.
         let is_hopeless = offer.quote.verdict == Some(Verdict::Infeasible) || offer.unreachable.is_some();

@@ -77,7 +77,7 @@ const GOSSIP_DELAY_MS: u64 = 5000;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_orchestration::order::{End, Location, Order, Purpose, Quoted, Terms};
+    use dwcp_orchestration::order::{End, Kind, Location, Order, Quoted, Terms};
 
     use super::*;
 
@@ -86,14 +86,11 @@ mod tests {
         let quote = Quoted { is_promised: true, eta: None };
         let terms = Terms { deadline_ms: Some(10_000), quote, intent, ..Terms::default() };
         let order = Order {
-            purpose: Purpose::Copy,
+            kind: Kind::Copy(Default::default()),
             sources: vec!["paris".into()],
             from: Location::Export("a".into()),
             receivers: vec!["lima".into(), "oslo".into()],
             into: Location::Export("b".into()),
-            dataset: None,
-            delete: false,
-            safeguards: Default::default(),
             options: Default::default(),
             bytes: 1,
             entries: 1,

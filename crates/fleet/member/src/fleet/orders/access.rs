@@ -78,16 +78,16 @@ pub(crate) fn access(
             // The source may be down when a member is selected later, so the selector itself must confine the data.
             if role == Role::Source
                 && id.is_none()
-                && let Some(keep) = &order.options.keep
+                && let Some(selector) = order.selector()
             {
-                grant.check_selector(mesh, "to", &keep.to.parse().map_err(AccessError::Forbidden)?)?;
+                grant.check_selector(mesh, "to", &selector.parse().map_err(AccessError::Forbidden)?)?;
             }
             if role == Role::Receiver
-                && let Some(base) = &order.options.base
+                && let Some(base) = order.base()
             {
                 resolve_base(mesh, author, order, base)?;
             }
-            let replaces = role == Role::Receiver && order.options.atomic.is_some();
+            let replaces = role == Role::Receiver && order.is_atomic();
             let release = if replaces { Some(resolve_release(mesh, author, order)?) } else { None };
             let Grant { root, path, may_read, privileged, .. } = grant;
             Ok(Access {

@@ -90,7 +90,7 @@ pub async fn withdraw(fleet: &Fleet, id: OrderId) -> Result<(), OrderError> {
     if with_unrecorded_ends(fleet, &ledger).ends.contains_key(&name) {
         return Err(OrderError::Finished(format!("this node's part of order {id} has ended already")));
     }
-    if ledger.order.options.undone().is_some() && ledger.order.sources.contains(&name) {
+    if ledger.order.undone().is_some() && ledger.order.sources.contains(&name) {
         return Err(OrderError::Conflict(format!(
             "order {id} is a rollback, which does not depend on its source; cancel it instead"
         )));

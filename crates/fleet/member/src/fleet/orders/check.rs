@@ -226,7 +226,7 @@ fn first_partner(fleet: &Fleet, order: &Order, node: &str) -> Option<String> {
     let [source] = &order.sources[..] else { return None };
     let is_near_source = order.receivers.iter().take(PRECONNECTED_RECEIVERS_MAX).any(|name| name == node);
     // Most sites of a rollback need no data.
-    if !is_near_source || order.options.undone().is_some() {
+    if !is_near_source || order.undone().is_some() {
         return None;
     }
     let mesh = fleet.host.mesh();

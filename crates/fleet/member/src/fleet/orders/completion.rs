@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dwcp_consensus::ReplicaId;
-use dwcp_orchestration::order::{End, Ledger, OrderId, Outcome, Progress, Role, SignedEnd};
+use dwcp_orchestration::order::{End, Kind, Ledger, OrderId, Outcome, Progress, Role, SignedEnd};
 
 use super::progress::{signed_progress, verified_end};
 use crate::fleet::Fleet;
@@ -44,13 +44,18 @@ pub(crate) fn handle_completion(fleet: &Fleet, local: &LocalMember, from: Replic
     }
 }
 
-/// Whether an end is a receiver's success that cannot change. The site of a release or a standing order may run its part
-/// again, and the copy of a data set counts only once it is recorded.
+/// Whether an end is a receiver's success that cannot change.
 fn is_completion(ledger: &Ledger, name: &str, end: &End) -> bool {
-    let order = &ledger.order;
-    let is_plain_copy =
-        order.options.atomic.is_none() && order.options.keep.is_none() && order.dataset.is_none();
-    is_plain_copy && ledger.role(name) == Some(Role::Receiver) && end.outcome == Outcome::Done
+    let is_final = match ledger.order.kind {
+        Kind::Copy(_) => true,
+        // A site may run its part again, or find its tree changed.
+        Kind::Standing(..) | Kind::AtomicCopy(_) | Kind::Release(_) | Kind::Rollback(_) | Kind::Revert(_) => {
+            false
+        }
+        // A copy counts only once it is recorded.
+        Kind::DataSet(..) => false,
+    };
+    is_final && ledger.role(name) == Some(Role::Receiver) && end.outcome == Outcome::Done
 }
 
 const TIMEOUT: Duration = Duration::from_secs(2);

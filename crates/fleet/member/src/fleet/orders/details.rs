@@ -233,7 +233,7 @@ fn withholding(fleet: &Fleet, id: OrderId) -> BTreeMap<String, PublicState> {
         let report = &end.report;
         let mut texts =
             end.error.iter().chain(&report.notes).chain(report.difference.iter().map(|it| &it.text));
-        let has_output = report.has_hook_failed && recorded.order.options.atomic.is_some();
+        let has_output = report.has_hook_failed && recorded.order.is_atomic();
         if has_output || texts.any(|text| is_withheld(text)) {
             found.entry(name.clone()).or_default().end = Some(end.clone());
         }

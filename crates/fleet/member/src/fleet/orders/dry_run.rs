@@ -39,7 +39,7 @@ struct Cursor {
 
 /// What each receiver of a prepared order would delete.
 pub(crate) async fn deletions(fleet: &Rc<Fleet>, order: &Order) -> Result<Vec<OrderDeletions>, OrderError> {
-    if !order.delete {
+    if !order.merge().delete {
         return Ok(Vec::new());
     }
     let Some(source) = order.sources.first() else { return Ok(Vec::new()) };
@@ -113,7 +113,7 @@ fn describe(order: &Order, member: String, answer: Result<Vec<u8>, Cause>) -> Or
         member,
         count: Some(changes.deleted),
         paths: names.filter_map(|it| PathText::new(it.name).ok()).collect(),
-        exceeds_max_delete: order.safeguards.max_delete.is_some_and(|limit| changes.deleted > limit),
+        exceeds_max_delete: order.merge().safeguards.max_delete.is_some_and(|limit| changes.deleted > limit),
         notes: String::from_utf8_lossy(changes.notes).lines().map(|note| clean(note.as_bytes())).collect(),
     }
 }
@@ -156,7 +156,7 @@ async fn handle(
     let cursor: Cursor = serde_json::from_slice(cursor).map_err(|_| malformed())?;
     let Admitted { order, role, path, options, node, .. } = admit(fleet, local, from, order_json)
         .map_err(|answer| answer.refusal().cloned().unwrap_or_else(malformed))?;
-    if order.dataset.is_some() {
+    if order.dataset().is_some() {
         return Err(malformed());
     }
     // The rights were checked for this caller and this order, so no other request may reach the same listing.

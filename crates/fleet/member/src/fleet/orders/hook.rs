@@ -9,7 +9,7 @@ use crate::ports::{HookFailure, HookRun, Output, Work};
 pub(crate) const IN_PLACE: &str = "the files are in place, but ";
 
 pub(crate) fn hook(fleet: &Fleet, ledger: &Ledger) -> Option<HookRun> {
-    hook_for(fleet, ledger, if ledger.order.options.undone().is_some() { "revert" } else { "order" })
+    hook_for(fleet, ledger, if ledger.order.undone().is_some() { "revert" } else { "order" })
 }
 
 /// Runs the hook after this node has undone an order's switch by itself, and returns whether it has succeeded.
@@ -52,7 +52,7 @@ pub(crate) async fn run_hook(fleet: &Fleet, ledger: &Ledger, arrived: End) -> En
         return End { outcome: Outcome::Done, at_ms, error: report.describe_omissions(), report, ..arrived }
             .sanitized();
     };
-    let is_release = ledger.order.options.atomic.is_some();
+    let is_release = ledger.order.is_atomic();
     if is_release {
         super::details::keep_hook_output(fleet, ledger, &failure.output);
     }

@@ -5,7 +5,6 @@ mod audit;
 mod causes;
 mod change;
 mod check;
-pub mod commands;
 mod completion;
 pub mod details;
 mod dry_run;
@@ -34,22 +33,23 @@ pub(crate) use completion::{COMPLETION_SERVICE, handle_completion, send_completi
 pub(crate) use dry_run::{DRY_RUN_SERVICE, answer_dry_run, deletions};
 pub use error::OrderError;
 pub(crate) use hook::{IN_PLACE, hook, run_hook, run_revert_hook};
-pub(crate) use options::{rate_limit, recorded_options, recorded_safeguards, store_options};
+pub(crate) use options::{rate_limit, recorded_merge, recorded_options, store_options};
 pub(crate) use progress::{progress, publish_progress, retract_progress, with_unrecorded_ends};
 pub(crate) use records::{has_quorum, refresh, selected, writable_member};
-pub(crate) use request::{on_miss, parse_deadline, parse_selector, priority, resolve};
+pub(crate) use request::{
+    local_clock, on_miss, parse_deadline, parse_selector, parse_switch_time, priority, resolve,
+    resolve_parties,
+};
 pub(crate) use restored::withholds_source;
 pub use restored::{await_members, pause_mirrors};
 pub(crate) use retry::retry;
 pub(crate) use routes::{route_error, source_upgrade};
-pub use standing::{
-    changed_stamp, current_version, is_being_delivered, next_version, publish_suspension, watch_request,
-};
-pub(crate) use standing::{is_in_force, standing_notice, version_in_force};
+pub use standing::{changed_stamp, current_version, is_being_delivered, publish_suspension, watch_request};
+pub(crate) use standing::{due_version, is_in_force, standing_notice, version_in_force, with_stamp};
 pub(crate) use status::listing;
 pub use status::{list, status};
 pub use submit::Submitted;
-pub(crate) use submit::{Prepared, Submission, prepare, replayed, submit, unless_in_doubt};
+pub(crate) use submit::{Prepared, begin_submission, prepare, record, replayed, submit, unless_in_doubt};
 pub(crate) use support::announce_support;
 pub(crate) use troubles::{add_blocked, count_overdue};
 pub(crate) use versions::part_versions;

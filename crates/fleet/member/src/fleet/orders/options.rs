@@ -9,7 +9,7 @@ use dwcp_config::week_time;
 use dwcp_config::{Rate, Schedule};
 use dwcp_job_adapter::encode::join_filters;
 use dwcp_job_adapter::options::{JobOptions, from_json_name};
-use dwcp_orchestration::order::{Location, Options, Order, Purpose, Role, Safeguards, Terms};
+use dwcp_orchestration::order::{Location, Merge, Options, Order, Purpose, Role, Safeguards, Terms};
 use dwcp_outcome::text::clean;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,7 +19,7 @@ use super::error::OrderError;
 use crate::swarm::PartOptions;
 
 /// Converts a request's options for the record, and refuses those that do not apply. The caller records `delete` in the
-/// order's own field.
+/// order's kind.
 pub(crate) fn recorded_options(
     purpose: Purpose,
     options: &TransferOptions,
@@ -31,19 +31,18 @@ pub(crate) fn recorded_options(
     // An order always compares content, which is what `checksum` and `skip_unchanged` ask for.
     let options =
         TransferOptions { delete: false, checksum: false, skip_unchanged: false, ..options.clone() };
-    let recorded =
-        Options { transfer: changed_fields(&options), sync: changed_fields(sync), ..Options::default() };
+    let recorded = Options { transfer: changed_fields(&options), sync: changed_fields(sync) };
     check_applicable(purpose, &recorded).map_err(OrderError::Invalid)?;
     Ok(recorded)
 }
 
-/// Converts a request's safeguards for the record.
-pub(crate) fn recorded_safeguards(requested: &dwcp_api::Safeguards) -> Result<Safeguards, OrderError> {
+/// Converts what a request says about the entries that the destination already has.
+pub(crate) fn recorded_merge(delete: bool, requested: &dwcp_api::Safeguards) -> Result<Merge, OrderError> {
     let backup_dir = requested.backup_dir.as_ref().map(|path| String::from_utf8(path.as_bytes().to_vec()));
     let backup_dir = backup_dir
         .transpose()
         .map_err(|_| OrderError::Invalid("the --backup-dir of an order must be UTF-8".into()))?;
-    Ok(Safeguards { max_delete: requested.max_delete, backup_dir })
+    Ok(Merge { delete, safeguards: Safeguards { max_delete: requested.max_delete, backup_dir } })
 }
 
 /// The options of this node's part.
@@ -51,7 +50,17 @@ pub(crate) fn recorded_safeguards(requested: &dwcp_api::Safeguards) -> Result<Sa
 /// # Errors
 /// An option is unknown to this version, does not apply to the order, or has an invalid value.
 pub(super) fn part_options(order: &Order, role: Role) -> Result<PartOptions, String> {
-    let options = encode(order.purpose, order.delete, &order.safeguards, &order.options)?;
+    let mut merge = order.merge().clone();
+    if order.is_atomic() {
+        if let Some(name) = names(&order.options).find(|name| IN_PLACE.contains(name)) {
+            return Err(format!(
+                "--atomic builds a new tree and keeps the previous one, so `{name}` does not apply"
+            ));
+        }
+        // A release has nothing but the source's entries, and must not be empty because the source is unmounted.
+        merge.delete = true;
+    }
+    let options = encode(order.purpose(), &merge, &order.options)?;
     // A copy in a pool is always plain files, whose further metadata stays in the manifest.
     let location = if role == Role::Source { &order.from } else { &order.into };
     Ok(if *location == Location::Pool { PartOptions::default() } else { options })
@@ -59,24 +68,13 @@ pub(super) fn part_options(order: &Order, role: Role) -> Result<PartOptions, Str
 
 /// The options for the scan of a new data set.
 pub(crate) fn store_options(options: &Options) -> Result<PartOptions, OrderError> {
-    encode(Purpose::Store, false, &Safeguards::default(), options).map_err(OrderError::Invalid)
+    encode(Purpose::Store, &Merge::default(), options).map_err(OrderError::Invalid)
 }
 
-fn encode(
-    purpose: Purpose,
-    delete: bool,
-    safeguards: &Safeguards,
-    recorded: &Options,
-) -> Result<PartOptions, String> {
+fn encode(purpose: Purpose, merge: &Merge, recorded: &Options) -> Result<PartOptions, String> {
     check_applicable(purpose, recorded)?;
-    if let Some(name) = names(recorded).find(|name| recorded.atomic.is_some() && IN_PLACE.contains(name)) {
-        return Err(format!(
-            "--atomic builds a new tree and keeps the previous one, so `{name}` does not apply"
-        ));
-    }
-    // A release has nothing but the source's entries, and must not be empty because the source is unmounted.
-    let delete = delete || recorded.atomic.is_some();
-    let options = TransferOptions { delete, ..parse(&recorded.transfer)? };
+    let Merge { delete, safeguards } = merge;
+    let options = TransferOptions { delete: *delete, ..parse(&recorded.transfer)? };
     options.bandwidth_limit.parse::<Schedule>().map_err(|error| format!("--bwlimit: {error}"))?;
     options.filters.iter().try_for_each(|filter| filter.check().map_err(|refused| refused.to_string()))?;
     let rules = join_filters(&options.filters);
@@ -111,7 +109,7 @@ pub(crate) fn rate_limit(order: &Order, unix_ms: u64) -> Option<u64> {
 
 /// Refuses a deadline for an order with a bandwidth limit, because a quote assumes that an order may use its links fully.
 pub(super) fn check_deadline(order: &Order, terms: &Terms) -> Result<(), OrderError> {
-    if terms.deadline_ms.is_some() && order.options.keep.is_some() {
+    if terms.deadline_ms.is_some() && order.selector().is_some() {
         return Err(OrderError::Invalid("a standing order has no end, so it cannot have a deadline".into()));
     }
     if terms.deadline_ms.is_none() || !order.options.transfer.contains_key(BANDWIDTH_LIMIT) {
@@ -182,7 +180,8 @@ mod tests {
     use super::*;
 
     fn check(purpose: Purpose, recorded: Value) -> Result<PartOptions, String> {
-        encode(purpose, false, &Safeguards::default(), &serde_json::from_value(recorded).unwrap())
+        let fields = |name| recorded[name].as_object().cloned().unwrap_or_default();
+        encode(purpose, &Merge::default(), &Options { transfer: fields("transfer"), sync: fields("sync") })
     }
 
     #[test]
@@ -208,6 +207,9 @@ mod tests {
     #[test]
     fn options_without_an_effect_are_not_recorded() {
         let options = TransferOptions { delete: true, checksum: true, ..TransferOptions::default() };
-        assert!(recorded_options(Purpose::Copy, &options, &SyncOptions::default()).unwrap().is_empty());
+        assert_eq!(
+            recorded_options(Purpose::Copy, &options, &SyncOptions::default()).unwrap(),
+            Options::default()
+        );
     }
 }

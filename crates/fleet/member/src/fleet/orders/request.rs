@@ -1,50 +1,41 @@
 //! Converts an API request to an order: resolves the selector against the roster, and parses the deadline.
-use dwcp_api::{ReleaseOptions, SafeguardedOrderRequest};
+use dwcp_api::SafeguardedOrderRequest;
 use dwcp_cluster::Roster;
 use dwcp_config::{LocalClock, MemberSelector};
 use dwcp_orchestration::order::{
-    Atomic, Intent, Keep, Location, OnMiss, Options, Order, Priority, Purpose, ReleasePlan, Terms, Watched,
+    AtomicCopy, Keep, Kind, Location, OnMiss, Order, PlainCopy, Priority, Purpose, Terms, Watched,
 };
-use dwcp_orchestration::rollout::Step;
 use dwcp_outcome::text::clean;
 
 use super::error::OrderError;
-use super::options::{recorded_options, recorded_safeguards};
+use super::options::{recorded_merge, recorded_options};
 use super::records::selected;
 use crate::fleet::Fleet;
 
-/// The order that a request asks for. Its size and time are filled in when it is prepared.
+/// The order that a request asks for, unless that is a release. Its size and time are filled in when it is prepared.
 pub(crate) fn resolve(fleet: &Fleet, request: &SafeguardedOrderRequest) -> Result<Order, OrderError> {
     let deadline_ms = request.by.as_deref().map(|text| parse_deadline(fleet, text)).transpose()?;
-    let roster = fleet.cluster.member()?.roster();
-    check_name(&roster, &request.source)?;
-    let selector = parse_selector(&roster, &request.to)?;
-    if request.ready_percent.is_some() && !request.atomic {
-        return Err(OrderError::Invalid("ready_percent needs atomic".into()));
-    }
-    let watched = request.watch.then(Watched::default);
-    let receivers = receivers(&roster, &selector, &request.source)?;
-    let release = release_plan(fleet, &request.release, &roster, &receivers)?;
-    let options = Options {
-        keep: (request.keep || request.watch || release.needs_keep())
-            .then_some(Keep { to: selector, watched }),
-        release,
-        base: request.base.clone(),
-        atomic: request
-            .atomic
-            .then_some(Atomic { ready_percent: request.ready_percent.unwrap_or(0), reverts: None }),
-        ..recorded_options(Purpose::Copy, &request.options, &request.sync)?
+    let (selector, receivers) = resolve_parties(fleet, &request.source, &request.to)?;
+    let merge = recorded_merge(request.delete || request.options.delete, &request.safeguards)?;
+    let copy = PlainCopy { merge, base: request.base.clone() };
+    let kind = if request.atomic {
+        Kind::AtomicCopy(AtomicCopy {
+            name: request.release.name.clone(),
+            ready_percent: request.ready_percent.unwrap_or(0),
+            switch_at_ms: parse_switch_time(fleet, request.release.switch_at.as_deref())?,
+        })
+    } else if request.keep || request.watch {
+        Kind::Standing(copy, Keep { to: selector, watched: request.watch.then(Watched::default) })
+    } else {
+        Kind::Copy(copy)
     };
     Ok(Order {
-        purpose: Purpose::Copy,
+        kind,
         sources: vec![request.source.clone()],
         from: Location::Export(request.path.clone()),
         receivers,
         into: Location::Export(request.into.clone()),
-        dataset: None,
-        delete: request.delete || request.options.delete,
-        safeguards: recorded_safeguards(&request.safeguards)?,
-        options,
+        options: recorded_options(Purpose::Copy, &request.options, &request.sync)?,
         bytes: 0,
         entries: 0,
         coded_thousandths: 1000,
@@ -54,48 +45,28 @@ pub(crate) fn resolve(fleet: &Fleet, request: &SafeguardedOrderRequest) -> Resul
             deadline_ms,
             best_effort: request.best_effort,
             on_miss: on_miss(request.on_miss),
-            intent: Intent::Run,
             ..Terms::default()
         },
     })
 }
 
-fn release_plan(
+/// Checks a request's source and selector. Returns the selector's usual spelling, and the receivers.
+pub(crate) fn resolve_parties(
     fleet: &Fleet,
-    options: &ReleaseOptions,
-    roster: &Roster,
-    receivers: &[String],
-) -> Result<ReleasePlan, OrderError> {
-    let canaries = options.canaries.as_deref().map(|text| parse_selector(roster, text)).transpose()?;
-    if let Some(canaries) = &canaries
-        && !selected(roster, canaries).iter().any(|name| receivers.contains(name))
-    {
-        return Err(OrderError::Invalid(format!(
-            "--canaries `{canaries}` selects none of the receivers; `dwcp cluster list` lists names and labels"
-        )));
-    }
-    let mut steps: Vec<Step> =
-        options.steps.iter().map(|it| Step { percent: it.percent, soak_s: it.soak_s }).collect();
-    if steps.is_empty() && (canaries.is_some() || options.auto_rollback || options.max_failures.is_some()) {
-        steps.extend(canaries.iter().map(|_| 1).chain([100]).map(|percent| Step { percent, soak_s: 0 }));
-    }
-    let clock = local_clock(fleet);
-    let switch_at_ms = options.switch_at.as_deref().map(|text| clock.parse_deadline(text)).transpose();
-    let switch_at_ms = switch_at_ms.map_err(|error| OrderError::Invalid(format!("--switch-at: {error}")))?;
-    let start_ms = switch_at_ms.unwrap_or(clock.now_ms);
-    let end_ms = options.switch_until.as_deref().map(|text| clock.parse_end(text, start_ms)).transpose();
-    let end_ms = end_ms.map_err(|error| OrderError::Invalid(format!("--switch-until: {error}")))?;
-    Ok(ReleasePlan {
-        name: options.name.clone(),
-        steps,
-        canaries,
-        switch_at_ms: switch_at_ms.or(end_ms.map(|_| start_ms)),
-        window_ms: end_ms.map(|end_ms| end_ms - start_ms),
-        max_failures: options.max_failures.unwrap_or(0),
-        auto_rollback: options.auto_rollback,
-        auto_repair: options.auto_repair,
-        restores: None,
-    })
+    source: &str,
+    to: &str,
+) -> Result<(String, Vec<String>), OrderError> {
+    let roster = fleet.cluster.member()?.roster();
+    check_name(&roster, source)?;
+    let selector = parse_selector(&roster, to)?;
+    let receivers = receivers(&roster, &selector, source)?;
+    Ok((selector, receivers))
+}
+
+/// Parses the time of a switch in this node's time zone.
+pub(crate) fn parse_switch_time(fleet: &Fleet, text: Option<&str>) -> Result<Option<u64>, OrderError> {
+    let parsed = text.map(|text| local_clock(fleet).parse_deadline(text)).transpose();
+    parsed.map_err(|error| OrderError::Invalid(format!("--switch-at: {error}")))
 }
 
 /// Checks a selector and its names, and returns its usual spelling.
@@ -144,7 +115,7 @@ pub(crate) fn parse_deadline(fleet: &Fleet, text: &str) -> Result<u64, OrderErro
     local_clock(fleet).parse_deadline(text).map_err(|error| OrderError::Invalid(format!("by: {error}")))
 }
 
-fn local_clock(fleet: &Fleet) -> LocalClock {
+pub(crate) fn local_clock(fleet: &Fleet) -> LocalClock {
     fleet.host.local_clock(fleet.now().unix_ms)
 }
 

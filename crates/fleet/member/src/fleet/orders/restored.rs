@@ -33,10 +33,8 @@ pub(crate) fn withholds_source(fleet: &Fleet, ledger: &Ledger) -> bool {
 fn mirrors_own_source(fleet: &Fleet, ledger: &Ledger) -> bool {
     let name = fleet.orders.book().name.clone();
     let order = &ledger.order;
-    // A release is built next to the tree that it replaces, and the site keeps that tree.
-    let deletes_in_place = order.delete && order.options.atomic.is_none();
     let is_own = ledger.author == name && ledger.role(&name) == Some(Role::Source);
-    is_own && ledger.terms.intent != Intent::Cancel && (deletes_in_place || order.watched().is_some())
+    is_own && ledger.terms.intent != Intent::Cancel && (order.merge().delete || order.watched().is_some())
 }
 
 /// Waits until `count` members have reconnected after a restore, and returns the orders in force.

@@ -12,7 +12,7 @@ use crate::ports::SILENT_AFTER;
 /// Refuses an order if one of its receivers could never connect to a participant that has the data.
 pub(super) async fn check_routes(fleet: &Fleet, order: &Order) -> Result<(), OrderError> {
     // Most sites of a rollback need no data.
-    if order.options.undone().is_some() {
+    if order.undone().is_some() {
         return Ok(());
     }
     let deadline = fleet.now().instant + RELAY_DELAY_MAX;

@@ -20,9 +20,7 @@ use super::access::{Access, access};
 use super::error::OrderError;
 use super::options::parse;
 use super::records::{refresh, writable_member};
-use super::submit::{random_key, record};
 use crate::fleet::Fleet;
-use crate::fleet::releases::Provenance;
 use crate::ports::LocalMember;
 use crate::swarm::Scan;
 
@@ -33,7 +31,7 @@ pub(crate) fn is_in_force(fleet: &Fleet, id: OrderId) -> bool {
 
 /// Explains a standing order whose state alone would mislead.
 pub(crate) fn standing_notice(fleet: &Fleet, ledger: &Ledger) -> Option<String> {
-    ledger.order.options.keep.as_ref()?;
+    ledger.order.selector()?;
     if let Some(reason) = suspension(fleet, ledger) {
         return Some(format!("its watch is suspended: {reason}"));
     }
@@ -112,7 +110,7 @@ pub(super) async fn cancel_replaced(
     order: &Order,
     write: &mut RecordWrite,
 ) -> Result<(), OrderError> {
-    if order.options.keep.is_none() && order.options.atomic.is_none() {
+    if order.selector().is_none() && !order.is_atomic() {
         return Ok(());
     }
     // The ledgers must be at least as new as the versions in the conditions.
@@ -141,7 +139,7 @@ pub(super) async fn cancel_replaced(
 }
 
 /// Completes the first order of a watched source, and checks that the source can be watched.
-pub(super) async fn with_stamp(fleet: &Fleet, mut order: Order) -> Result<Order, OrderError> {
+pub(crate) async fn with_stamp(fleet: &Fleet, mut order: Order) -> Result<Order, OrderError> {
     if order.watched().is_none() {
         return Ok(order);
     }
@@ -167,16 +165,14 @@ fn is_current(version: &Ledger, stamp: u64) -> bool {
     version.order.watched().is_some_and(|watched| watched.stamp == stamp) && version.keeps_parts()
 }
 
-/// Submits the next version of a watched source, unless the version in force is current, or the source has changed since it
-/// had the stamp `settled`. Returns the new order's ID.
-///
-/// The receivers are not asked, because one that refuses or cannot take part must not hold up the others.
-pub async fn next_version(
+/// The next version of a watched source, unless the version in force is current, or the source has changed since it had
+/// the stamp `settled`.
+pub(crate) async fn due_version(
     fleet: &Rc<Fleet>,
     first: OrderId,
     settled: Option<u64>,
-) -> Result<Option<OrderId>, OrderError> {
-    let local = writable_member(fleet).await?;
+) -> Result<Option<Order>, OrderError> {
+    writable_member(fleet).await?;
     let current = current_version(fleet, first).ok_or_else(|| cancelled(first))?;
     // A stable release stays in force beside a candidate from another source, but must not replace it.
     let releases = fleet.orders.releases();
@@ -202,8 +198,7 @@ pub async fn next_version(
     set_version(&mut order, Watched { first: Some(first), stamp: scan.stamp });
     // The selector may match no member at present.
     order.check(&current.author)?;
-    let provenance = Provenance { operator: Some("watch".to_owned()), stamp: Some(scan.stamp) };
-    Ok(Some(record(fleet, &local, &random_key(fleet), &order, &provenance).await?.id))
+    Ok(Some(order))
 }
 
 /// The transfer whose source and filters are those of a watched order, for the watcher. It is never sent.
@@ -212,10 +207,10 @@ pub fn watch_request(fleet: &Fleet, order: &Order) -> Result<SafeguardedRequest,
     let absolute = source.export.unwrap_or_default().join(OsStr::from_bytes(&source.path));
     let path = |bytes: &[u8]| PathText::new(bytes).map_err(|error| OrderError::Invalid(error.to_string()));
     let recorded: TransferOptions = parse(&order.options.transfer).map_err(OrderError::Invalid)?;
-    let delete = order.delete || order.options.atomic.is_some();
+    let delete = order.merge().delete || order.is_atomic();
     let transfer = TransferRequest {
         direction: Direction::Send,
-        peer: order.options.keep.as_ref().map(|keep| keep.to.clone()).unwrap_or_default(),
+        peer: order.selector().unwrap_or_default().to_owned(),
         sources: vec![path(absolute.as_os_str().as_bytes())?],
         destination: path(order.into.path().unwrap_or_default().as_bytes())?,
         // Each version is the whole tree, so a change cannot separate the names of a file.
@@ -246,8 +241,8 @@ fn source_access(fleet: &Fleet, order: &Order) -> Result<Access, OrderError> {
 }
 
 fn set_version(order: &mut Order, version: Watched) {
-    if let Some(keep) = &mut order.options.keep {
-        keep.watched = Some(version);
+    if let Some(watched) = order.watched_mut() {
+        *watched = version;
     }
 }
 

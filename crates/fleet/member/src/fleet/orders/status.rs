@@ -159,7 +159,7 @@ impl View<'_> {
         let (sources, receivers): (Vec<_>, Vec<_>) =
             (parts(&order.sources, Role::Source), parts(&order.receivers, Role::Receiver));
         let (state, notice) = self.state(&sources, &receivers);
-        let dataset = order.dataset.as_ref().map(|dataset| dataset.name.clone());
+        let dataset = order.dataset().map(|dataset| dataset.name.clone());
         let place = |location: &Location| {
             location
                 .path()
@@ -170,7 +170,7 @@ impl View<'_> {
         dwcp_api::Order {
             schema: dwcp_api::Order::SCHEMA,
             id: *id,
-            purpose: purpose(order.purpose),
+            purpose: purpose(order.purpose()),
             state,
             notice,
             author: author.clone(),
@@ -178,20 +178,16 @@ impl View<'_> {
             path: place(&order.from),
             into: place(&order.into),
             dataset,
-            delete: order.delete,
-            max_delete: order.safeguards.max_delete,
-            backup_dir: order.safeguards.backup_dir.clone(),
+            delete: order.merge().delete,
+            max_delete: order.merge().safeguards.max_delete,
+            backup_dir: order.merge().safeguards.backup_dir.clone(),
             options: order.options.transfer.clone(),
             sync: order.options.sync.clone(),
-            base: order.options.base.clone(),
-            atomic: order.options.atomic.is_some(),
+            base: order.base().map(str::to_owned),
+            atomic: order.is_atomic(),
             release: None,
-            ready_percent: order
-                .options
-                .atomic
-                .map(|atomic| atomic.ready_percent)
-                .filter(|percent| *percent > 0),
-            reverts: order.options.undone(),
+            ready_percent: Some(order.ready_percent()).filter(|percent| *percent > 0),
+            reverts: order.undone(),
             in_force_for: if is_in_force(self.fleet, *id) {
                 order.selector().map(str::to_owned)
             } else {
@@ -321,14 +317,14 @@ impl View<'_> {
             );
         }
         if self.progress.get(name).is_some_and(|progress| progress.is_ready && !progress.is_switching) {
-            let options = &self.ledger.order.options;
+            let order = &self.ledger.order;
             if self.ledger.current_step().is_some() {
                 return waiting(CauseKind::Ready, "it is ready, and switches in its wave");
             }
-            if options.release.switch_at_ms.is_some() {
+            if order.window().start_ms.is_some() {
                 return waiting(CauseKind::Ready, "it is ready, and switches at the stated time");
             }
-            if options.ready_percent() > 0 {
+            if order.ready_percent() > 0 {
                 return waiting(CauseKind::Ready, "it is ready, and switches when enough receivers are");
             }
             if self.is_held {
@@ -377,7 +373,7 @@ impl View<'_> {
                 receivers.iter().filter(is_unfinished).partition(is_ready);
             return (OrderState::Waiting, reason(others.into_iter().chain(ready)));
         }
-        if self.ledger.order.options.undone().is_some() || sources.iter().any(|part| is_live(&part)) {
+        if self.ledger.order.undone().is_some() || sources.iter().any(|part| is_live(&part)) {
             return (OrderState::Running, None);
         }
         let reported = live.iter().filter_map(|part| self.progress.get(&part.name));

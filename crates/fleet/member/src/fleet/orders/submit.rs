@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dwcp_cluster::{Condition, RecordId, RecordPut, RecordWrite, WriteError};
 use dwcp_orchestration::order::{
-    Invalid, Location, ORDERS, Order, OrderId, RUNNING_PER_AUTHOR_MAX, Role, Terms,
+    Invalid, Kind, Location, ORDERS, Order, OrderId, RUNNING_PER_AUTHOR_MAX, Role, Terms,
 };
 
 use super::check::{Answer, ask};
@@ -14,21 +14,9 @@ use super::records::{refresh, writable_member};
 use super::routes::check_routes;
 use super::standing;
 use super::support::check_understood;
+use crate::fleet::Fleet;
 use crate::fleet::deadlines::{self, Admission};
-use crate::fleet::releases::Provenance;
-use crate::fleet::{Fleet, releases};
 use crate::ports::LocalMember;
-
-/// A request to record an order.
-#[derive(Debug)]
-pub(crate) struct Submission {
-    /// The order. Its time, and its size unless the source is a pool, are filled in.
-    pub(crate) order: Order,
-    /// An idempotency key: letters, digits, `-`, `_` and `.`.
-    pub(crate) key: Option<String>,
-    /// Who submits it, for the history of a release.
-    pub(crate) operator: Option<String>,
-}
 
 /// An order whose participants have been asked.
 pub(crate) struct Prepared {
@@ -36,7 +24,7 @@ pub(crate) struct Prepared {
     /// What would make receivers wait.
     pub(crate) warnings: Vec<String>,
     /// The stamp of the source's scan.
-    stamp: Option<u64>,
+    pub(crate) stamp: Option<u64>,
 }
 
 /// A recorded order.
@@ -48,36 +36,49 @@ pub struct Submitted {
     pub is_replay: bool,
 }
 
-/// Records an order. When this returns, the book has its ledger.
-pub(crate) async fn submit(fleet: &Rc<Fleet>, submission: Submission) -> Result<Submitted, OrderError> {
-    let Submission { order, key, operator } = submission;
-    let local = writable_member(fleet).await?;
-    let key = key.unwrap_or_else(|| random_key(fleet));
-    if let Some(submitted) = replayed(fleet, &key, &order)? {
+/// Records an order that is not atomic. `key` is an idempotency key. When this returns, the book has the order's ledger.
+pub(crate) async fn submit(
+    fleet: &Rc<Fleet>,
+    order: Order,
+    key: Option<&str>,
+) -> Result<Submitted, OrderError> {
+    if let Some(submitted) = begin_submission(fleet, &order, key).await? {
         return Ok(submitted);
     }
-    check_limit(fleet)?;
-    let Prepared { order, stamp, .. } = prepare(fleet, order).await?;
-    let order = standing::with_stamp(fleet, order).await?;
-    if let Some(id) = stamp.and_then(|stamp| releases::repeated_candidate(fleet, &local, &order, stamp)) {
-        return Ok(Submitted { id, is_replay: true });
-    }
-    record(fleet, &local, &key, &order, &Provenance { operator, stamp }).await
+    let order = standing::with_stamp(fleet, prepare(fleet, order).await?.order).await?;
+    record(fleet, key, &order, |_, _| Ok(())).await
 }
 
-/// Records an order that is already prepared. It retries if a concurrent write invalidates a condition.
-pub(super) async fn record(
-    fleet: &Rc<Fleet>,
-    local: &LocalMember,
-    key: &str,
+/// Checks that this node can submit an order now. Returns the order that an earlier request with this key has created.
+pub(crate) async fn begin_submission(
+    fleet: &Fleet,
     order: &Order,
-    provenance: &Provenance,
+    key: Option<&str>,
+) -> Result<Option<Submitted>, OrderError> {
+    writable_member(fleet).await?;
+    if let Some(key) = key
+        && let Some(submitted) = replayed(fleet, key, order)?
+    {
+        return Ok(Some(submitted));
+    }
+    check_limit(fleet).map(|()| None)
+}
+
+/// Records an order that is already prepared. `accompany` adds what must change in the same write, or refuses the order.
+/// It runs again if a concurrent write invalidates a condition.
+pub(crate) async fn record(
+    fleet: &Rc<Fleet>,
+    key: Option<&str>,
+    order: &Order,
+    accompany: impl Fn(&LocalMember, &mut RecordWrite) -> Result<(), OrderError>,
 ) -> Result<Submitted, OrderError> {
+    let local = &fleet.cluster.member()?;
+    let key = &key.map_or_else(|| random_key(fleet), str::to_owned);
     let mut attempts = 1;
     loop {
         let Admission { quoted, mut write } = deadlines::admit(fleet, order).await?;
         standing::cancel_replaced(fleet, local, order, &mut write).await?;
-        releases::add_submission(fleet, local, order, provenance, &mut write)?;
+        accompany(local, &mut write)?;
         let quoted = Order { terms: Terms { quote: quoted, ..order.terms }, ..order.as_recorded() };
         // Other submissions may have taken the last slots during the scan.
         check_limit(fleet)?;
@@ -188,7 +189,6 @@ pub(crate) async fn prepare(fleet: &Rc<Fleet>, order: Order) -> Result<Prepared,
     order.check(roster.by_replica(local.me).map_or("", |member| &member.name))?;
     part_options(&order, Role::Receiver).map_err(OrderError::Invalid)?;
     check_deadline(&order, &order.terms)?;
-    releases::check_nesting(fleet, &order)?;
     check_routes(fleet, &order).await?;
     let shared = Arc::new(order.as_recorded());
     if serde_json::to_vec(&*shared).is_ok_and(|record| record.len() > RECORD_BYTES_MAX) {
@@ -200,7 +200,7 @@ pub(crate) async fn prepare(fleet: &Rc<Fleet>, order: Order) -> Result<Prepared,
     let mut calls = fleet.runtime.task_set();
     for (index, name) in shared.participants().enumerate() {
         let is_source = index < shared.sources.len();
-        if is_source && shared.options.undone().is_some() {
+        if is_source && shared.undone().is_some() {
             // A rollback or a revert works while the source is down.
             calls.spawn(async move { (index, Answer::Holds) });
         } else if !is_source && let Some(cause) = upgrades.remove(name) {
@@ -232,7 +232,7 @@ fn warnings(order: &Order, answers: &[Answer]) -> Vec<String> {
         Answer::Denied(reason) | Answer::Invalid(reason) => {
             Some(format!("{reason}; the release would go ahead without {name}"))
         }
-        Answer::Unavailable(reason) if order.options.keep.is_some() => {
+        Answer::Unavailable(reason) if order.selector().is_some() => {
             Some(format!("{reason}; the order would wait for {name}"))
         }
         Answer::Unavailable(reason) => Some(format!("{reason}; the order would wait for {name} for a day")),
@@ -246,9 +246,7 @@ fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
     let (sources, receivers) = answers.split_at(order.sources.len());
     // A misconfigured site must not keep a release from the others. If no site accepts it, the command is probably wrong.
     let is_accepted = receivers.iter().any(|answer| matches!(answer, Answer::Accepts { .. }));
-    let needs_all = order.options.atomic.is_none()
-        || order.options.ready_percent() == 100
-        || order.terms.deadline_ms.is_some();
+    let needs_all = !order.is_atomic() || order.ready_percent() == 100 || order.terms.deadline_ms.is_some();
     let answers = if is_accepted && !needs_all { sources } else { answers };
     let denied: Vec<String> = answers
         .iter()
@@ -267,9 +265,7 @@ fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
     match sources.iter().find(is_ready).or(sources.first()) {
         // The receivers would refuse it too, but by then it would have replaced the release in force.
         Some(Answer::Scanned { files: 0, .. })
-            if order.options.atomic.is_some()
-                && order.options.keep.is_some()
-                && order.watched().is_none() =>
+            if matches!(order.kind, Kind::Release(_)) && order.watched().is_none() =>
         {
             return Err(OrderError::Invalid(
                 "the source has no files; check that it is mounted, and that the filters select a file"
@@ -321,21 +317,17 @@ const ATTEMPTS_MAX: u32 = 5;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_orchestration::order::Purpose;
     use dwcp_outcome::{Cause, CauseKind};
 
     use super::*;
 
     fn order(terms: Terms) -> Order {
         Order {
-            purpose: Purpose::Copy,
+            kind: Kind::Copy(Default::default()),
             sources: vec!["paris".into()],
             from: Location::Export("builds/a".into()),
             receivers: vec!["lima".into(), "oslo".into()],
             into: Location::Export("data/".into()),
-            dataset: None,
-            delete: false,
-            safeguards: Default::default(),
             options: Default::default(),
             bytes: 0,
             entries: 0,

@@ -1,6 +1,6 @@
 //! Tells which parts of orders are blocked, and counts those that fail. A node reports its own parts. An order's author
 //! reports all others too, because Prometheus often cannot reach the sites.
-use dwcp_orchestration::order::{End, Ledger, Ledgers, OnMiss, Outcome, Purpose, Role, State, WAIT_MS_MAX};
+use dwcp_orchestration::order::{End, Kind, Ledger, Ledgers, OnMiss, Outcome, Role, State, WAIT_MS_MAX};
 use dwcp_outcome::CauseKind;
 
 use super::causes;
@@ -24,7 +24,7 @@ pub(crate) fn add_blocked(fleet: &Fleet, blocked: &mut Vec<Trouble>) {
                 // Standing orders and releases are made for sites that are sometimes switched off, and that catch up later.
                 CauseKind::Unreachable => {
                     name != own_name
-                        && (ledger.is_in_force() || ledger.order.options.atomic.is_some())
+                        && (ledger.is_in_force() || ledger.order.is_atomic())
                         && causes::role_of(ledger, name) == Role::Receiver
                 }
                 _ => false,
@@ -90,9 +90,9 @@ fn trouble(ledger: &Ledger, name: &str, kind: CauseKind, reason: &str) -> Troubl
 }
 
 fn work_of(ledger: &Ledger) -> Work {
-    match ledger.order.purpose {
-        Purpose::Copy if ledger.order.options.atomic.is_some() => Work::Release,
-        Purpose::Copy => Work::Order,
-        Purpose::Store | Purpose::Repair | Purpose::Move | Purpose::Fetch => Work::DataSet,
+    match ledger.order.kind {
+        Kind::Copy(_) | Kind::Standing(..) => Work::Order,
+        Kind::AtomicCopy(_) | Kind::Release(_) | Kind::Rollback(_) | Kind::Revert(_) => Work::Release,
+        Kind::DataSet(..) => Work::DataSet,
     }
 }

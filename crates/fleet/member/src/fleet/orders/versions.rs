@@ -19,15 +19,10 @@ pub(crate) fn part_versions(
     access: &Access,
 ) -> Versions {
     let source = order.sources.first().and_then(|name| mesh.member_named(name));
-    let restores = order
-        .options
-        .release
-        .restores
-        .as_ref()
-        .and_then(|target| blake3::Hash::from_hex(&target.digest).ok());
+    let restores = order.restored().and_then(|target| blake3::Hash::from_hex(&target.digest).ok());
     // The source of a rollback may have left the cluster.
     let source = source.or(restores.map(|_| author));
-    let (Some(source), Some(arrival), None) = (source, order.arrival_path(), &order.dataset) else {
+    let (Some(source), Some(arrival), None) = (source, order.arrival_path(), order.dataset()) else {
         return Versions::default();
     };
     // A receipt shows its files to the author and the source, so a receiver keeps separate ones for each pair.
@@ -41,7 +36,7 @@ pub(crate) fn part_versions(
     // A release is built at another path than its predecessor, although both have the same name.
     let elsewhere =
         base.filter(|base| role == Role::Receiver && (*base != arrival || access.release.is_some()));
-    let is_archived = role == Role::Source && order.options.atomic.is_some();
+    let is_archived = role == Role::Source && order.is_atomic();
     Versions {
         own: key(&arrival),
         base: base.map(key).unwrap_or_default(),
@@ -52,7 +47,7 @@ pub(crate) fn part_versions(
         restored_order: None,
         is_repair: false,
         watch_key: if restores.is_none() { order.watched().and_then(|watched| watched.first) } else { None },
-        keeps_copy: is_archived && order.options.keep.is_some(),
+        keeps_copy: is_archived && order.selector().is_some(),
     }
 }
 

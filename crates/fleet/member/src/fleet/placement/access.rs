@@ -92,7 +92,7 @@ impl Request<'_> {
             target: Some(node.to_owned()),
             is_stalled,
         };
-        let manifest = order.dataset.as_ref().and_then(|dataset| dataset.manifest.as_deref());
+        let manifest = order.dataset().and_then(|dataset| dataset.manifest.as_deref());
         view.check_receive(set, &transfer, manifest, &local_pool(fleet, mesh))
             .map_err(|denial| denial.to_string())?;
         let is_doubted = !is_first && (set.copy_at(author).is_none() || set.distrust_of(author) > 0);

@@ -3,14 +3,16 @@ use std::rc::Rc;
 
 use dwcp_api::ExtendedDatasetFetch;
 use dwcp_cluster::{Condition, RecordId, RecordPut, RecordWrite};
-use dwcp_orchestration::order::{Dataset, Ledger, Location, Order, OrderId, Purpose, Terms};
+use dwcp_orchestration::order::{
+    Dataset, DatasetTask, Kind, Ledger, Location, Order, OrderId, Purpose, Terms,
+};
 use dwcp_orchestration::placement::{COPIES_MAX, DATASETS, DataSet, Entry, Node, Obstacle, View, hex};
 use dwcp_outcome::text::clean;
 
 use super::pool::own_pool;
 use super::view::{set_of, view};
 use crate::fleet::Fleet;
-use crate::fleet::orders::{self, OrderError, Submission};
+use crate::fleet::orders::{self, OrderError};
 use crate::ports::LocalMember;
 
 /// Submits an order that fetches a data set from all its holders to this node.
@@ -30,14 +32,13 @@ pub async fn fetch(
     }
     let sources = holders.into_iter().take(2 * usize::from(COPIES_MAX)).map(str::to_owned).collect();
     let terms = Terms { priority: orders::priority(request.priority), ..Terms::default() };
+    let task = DatasetTask::Fetch(orders::recorded_merge(request.options.delete, &request.safeguards)?);
     let order = Order {
         into: Location::Local(request.into.clone()),
-        delete: request.options.delete,
-        safeguards: orders::recorded_safeguards(&request.safeguards)?,
         options: orders::recorded_options(Purpose::Fetch, &request.options, &request.sync)?,
-        ..dataset_order(set, Purpose::Fetch, sources, vec![node], terms)
+        ..dataset_order(set, task, sources, vec![node], terms)
     };
-    Ok(orders::submit(fleet, Submission { order, key: None, operator: None }).await?.id)
+    Ok(orders::submit(fleet, order, None).await?.id)
 }
 
 /// The error for a fetch when no other holder is reachable.
@@ -63,7 +64,7 @@ fn no_source(fleet: &Fleet, view: &View, set: &DataSet, node: &str) -> OrderErro
 
 /// What keeps an unfinished fetch from completing; `None` if nothing does, or if the order is not such a fetch.
 pub(crate) fn fetch_obstacle(fleet: &Fleet, ledger: &Ledger) -> Option<Obstacle> {
-    if ledger.order.purpose != Purpose::Fetch || ledger.state().is_final() {
+    if ledger.order.purpose() != Purpose::Fetch || ledger.state().is_final() {
         return None;
     }
     let local = fleet.cluster.member().ok()?;
@@ -127,25 +128,19 @@ pub(crate) fn entry_condition(set: &DataSet) -> Condition {
 /// An order between pools for this data set.
 pub(super) fn dataset_order(
     set: &DataSet,
-    purpose: Purpose,
+    task: DatasetTask,
     sources: Vec<String>,
     mut receivers: Vec<String>,
     terms: Terms,
 ) -> Order {
     receivers.sort();
+    let dataset = Dataset { name: set.rule.name.clone(), id: set.serial, manifest: set.manifest.clone() };
     Order {
-        purpose,
+        kind: Kind::DataSet(dataset, task),
         sources,
         from: Location::Pool,
         receivers,
         into: Location::Pool,
-        dataset: Some(Dataset {
-            name: set.rule.name.clone(),
-            id: set.serial,
-            manifest: set.manifest.clone(),
-        }),
-        delete: false,
-        safeguards: Default::default(),
         options: Default::default(),
         bytes: set.rule.bytes,
         entries: set.rule.files,

@@ -48,7 +48,7 @@ pub fn dataset(fleet: &Fleet, view: &View, set: &DataSet) -> Dataset {
     });
     let ledgers = fleet.orders.ledgers();
     let first = ledgers.values().find(|ledger| {
-        ledger.order.purpose == Purpose::Store
+        ledger.order.purpose() == Purpose::Store
             && set_of(&view.catalog, &ledger.order).is_some_and(|other| other.id == set.id)
     });
     let missing = view.missing(set, SILENT_MS);

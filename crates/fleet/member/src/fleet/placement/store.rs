@@ -5,7 +5,7 @@ use dwcp_api::ExtendedStoreRequest;
 use dwcp_cluster::{Condition, RecordId, RecordWrite, WriteError};
 use dwcp_config::MemberSelector;
 use dwcp_orchestration::calendar::Bottleneck;
-use dwcp_orchestration::order::{Location, Options, Order, OrderId, Priority, Purpose, Terms};
+use dwcp_orchestration::order::{DatasetTask, Location, Options, Order, OrderId, Priority, Purpose, Terms};
 use dwcp_orchestration::placement::{
     COPIES_MAX, DATASETS, DataSet, Entry, Names, Outcome, Policy, Rule, Spread, View, hex, is_valid_name,
 };
@@ -17,7 +17,7 @@ use super::clocks::read_clocks;
 use super::datasets::{dataset_order, put};
 use super::view::view;
 use crate::fleet::Fleet;
-use crate::fleet::orders::{self, OrderError, Submission};
+use crate::fleet::orders::{self, OrderError};
 use crate::fleet::rights::{self, Grant, Operation};
 use crate::fleet::state::pools::Choice;
 use crate::ports::LocalMember;
@@ -206,7 +206,7 @@ async fn place_first_copies(
         let order = Order {
             from: Location::Local(path.to_owned()),
             options: options.clone(),
-            ..dataset_order(set, Purpose::Store, vec![name.clone()], targets, terms)
+            ..dataset_order(set, DatasetTask::Store, vec![name.clone()], targets, terms)
         };
         let refused = ask_targets(local, &order).await;
         if refused.is_empty() {
@@ -297,13 +297,13 @@ pub(crate) async fn pass_on(
     local: &Rc<LocalMember>,
     set: &DataSet,
     targets: &[String],
-    purpose: Purpose,
+    task: DatasetTask,
     counted: &Names,
 ) -> Outcome {
-    let priority = if purpose == Purpose::Repair { Priority::Normal } else { Priority::Low };
+    let priority = if task == DatasetTask::Repair { Priority::Normal } else { Priority::Low };
     let sources = vec![fleet.orders.book().name.clone()];
     let order =
-        dataset_order(set, purpose, sources, targets.to_vec(), Terms { priority, ..Terms::default() });
+        dataset_order(set, task.clone(), sources, targets.to_vec(), Terms { priority, ..Terms::default() });
     let (dataset, refused) = (&set.rule.name, ask_targets(local, &order).await);
     for (target, reason) in &refused {
         tracing::warn!(component = "itp", dataset, target, %reason, "a member refuses a copy");
@@ -318,7 +318,7 @@ pub(crate) async fn pass_on(
                 component = "itp",
                 dataset,
                 order,
-                ?purpose,
+                ?task,
                 targets = targets.join(","),
                 "passing a copy on"
             );
@@ -354,7 +354,7 @@ async fn submit(
         pending: order.receivers.iter().cloned().collect(),
         counted: counted.clone(),
     };
-    let id = orders::submit(fleet, Submission { order, key: None, operator: None }).await?.id;
+    let id = orders::submit(fleet, order, None).await?.id;
     fleet.pools.state_mut().choices.insert(id, choice);
     Ok(id)
 }

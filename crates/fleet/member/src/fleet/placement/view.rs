@@ -72,7 +72,7 @@ pub(crate) fn view(fleet: &Fleet, local: &LocalMember) -> Arc<View> {
 
 /// The data set that an order transfers.
 pub(crate) fn set_of<'a>(catalog: &'a Catalog, order: &Order) -> Option<&'a DataSet> {
-    let dataset = order.dataset.as_ref()?;
+    let dataset = order.dataset()?;
     catalog.by_serial(dataset.id).filter(|set| set.rule.name == dataset.name)
 }
 

@@ -221,7 +221,7 @@ fn no_candidate(snapshot: &Snapshot, group: &Group, action: ReleaseAction) -> Or
         text += &format!(", and {} is the stable release", label(stable));
     }
     let is_forward = group.record.aborted().is_none()
-        && group.record.latest().is_some_and(|latest| latest.order.options.undone().is_none());
+        && group.record.latest().is_some_and(|latest| latest.order.undone().is_none());
     match action {
         ReleaseAction::Abort if is_forward => {
             if let Some(previous) = catalog.previous(group) {
@@ -260,7 +260,7 @@ fn summary(action: ReleaseAction, record: &Record, name: &str) -> String {
             format!("{name} is no longer held, but still halted")
         }
         (_, Some(candidate)) => {
-            let waves = candidate.release.plan().steps.len().max(1);
+            let waves = candidate.release.order.waves().steps.len().max(1);
             format!("{name} continues with wave {} of {waves}", candidate.wave + 1)
         }
     }

@@ -1,7 +1,7 @@
 //! The exchange, which undoes a release if no earlier release is known for the whole group.
 use std::time::Duration;
 
-use dwcp_orchestration::order::{Atomic, Ledger, Options, Order, OrderId, Reverted, State, Terms};
+use dwcp_orchestration::order::{Kind, Ledger, Options, Order, OrderId, Reverted, State, Terms};
 
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
@@ -12,8 +12,12 @@ pub(super) fn exchange_order(fleet: &Fleet, current: &Ledger) -> Result<Order, O
     let id = current.id;
     let progress = orders::progress(fleet, id);
     // A site whose hook is still running has no end yet. Without a gate, a site that is ready is about to switch.
-    let has_gate = current.order.options.ready_percent() > 0 || !current.order.options.release.is_empty();
     let catalog = fleet.orders.releases();
+    let order = &current.order;
+    let has_gate = order.ready_percent() > 0
+        || !order.waves().steps.is_empty()
+        || order.window().start_ms.is_some()
+        || catalog.release(id).is_some_and(|(group, _)| group.record.are_waves_held());
     let path = current.release_path().unwrap_or_default();
     let is_switching = |name: &String| {
         let is_recorded = catalog.report(&path, name).is_some_and(|trees| trees.switching == Some(id));
@@ -36,9 +40,16 @@ pub(super) fn exchange_order(fleet: &Fleet, current: &Ledger) -> Result<Order, O
     if receivers.is_empty() {
         return Err(OrderError::Finished(format!("no receiver has the release of order {id}")));
     }
-    let atomic = Atomic { ready_percent: 0, reverts: Some(Reverted { id, key: current.swarm_key() }) };
-    let options = Options { atomic: Some(atomic), ..Options::default() };
-    Ok(Order { receivers, options, bytes: 0, entries: 0, terms: Terms::default(), ..current.order.clone() })
+    let kind = Kind::Revert(Reverted { id, key: current.swarm_key() });
+    Ok(Order {
+        kind,
+        receivers,
+        options: Options::default(),
+        bytes: 0,
+        entries: 0,
+        terms: Terms::default(),
+        ..order.clone()
+    })
 }
 
 /// Whether an exchange has changed no site, as after a first release. That release then stays in force.
@@ -48,7 +59,7 @@ pub(super) async fn has_failed_everywhere(fleet: &Fleet, id: OrderId) -> bool {
         while let Some(exchange) = fleet
             .orders
             .ledger(id)
-            .filter(|it| it.order.options.reverted().is_some() && it.done_receivers().next().is_none())
+            .filter(|it| it.order.reverted().is_some() && it.done_receivers().next().is_none())
         {
             if exchange.state() == State::Failed {
                 return true;

@@ -21,7 +21,7 @@ pub(super) fn undone_notice(group: &Group, release: &Release) -> Option<String> 
         (None, Some(Fate::Aborted)) => "no further site switches to it".to_owned(),
         (None, Some(Fate::Replaced)) => {
             let next = group.record.releases().filter(|it| it.id > release.id).min_by_key(|it| it.id)?;
-            let name = next.plan().name.as_ref().map(|name| format!(" with {name}")).unwrap_or_default();
+            let name = next.name().map(|name| format!(" with {name}")).unwrap_or_default();
             format!("order {} has replaced it{name}", next.id)
         }
         (None, _) => return None,
@@ -77,10 +77,11 @@ pub(super) fn notice(fleet: &Fleet, snapshot: &Snapshot, group: &Group, release:
     if ledger.state().is_final() || ledger.terms.intent == Intent::Pause {
         return None;
     }
-    if let Some(at_ms) = release.plan().next_window_ms(snapshot.now_ms) {
+    if let Some(at_ms) = release.order.window().next_start_ms(snapshot.now_ms) {
         let end = release
-            .plan()
-            .window_ms
+            .order
+            .window()
+            .length_ms
             .map(|window_ms| Timestamp::from_unix_ms(at_ms.saturating_add(window_ms)));
         let end = end.map(|end| format!(", and not after {end}")).unwrap_or_default();
         return Some(format!("the sites switch at {}{end}", Timestamp::from_unix_ms(at_ms)));
@@ -105,7 +106,7 @@ pub(super) fn notice(fleet: &Fleet, snapshot: &Snapshot, group: &Group, release:
             run("promote")
         ));
     }
-    let canaries = if candidate.wave == 0 { release.plan().canaries.as_ref() } else { None };
+    let canaries = if candidate.wave == 0 { release.order.waves().canaries.as_ref() } else { None };
     let sites = canaries.map_or_else(
         || format!("{} % of the sites", step.percent),
         |it| format!("the canaries {}", clean(it.as_bytes())),
@@ -118,7 +119,7 @@ pub(super) fn notice(fleet: &Fleet, snapshot: &Snapshot, group: &Group, release:
         Some(end_ms) => format!(", and a pause until {}", Timestamp::from_unix_ms(end_ms)),
         None => format!(", and then a pause of {} s", step.soak_s),
     };
-    let waves = release.plan().steps.len();
+    let waves = release.order.waves().steps.len();
     Some(format!(
         "wave {} of {waves}: {sites}{pause}; {} starts the next one now",
         candidate.wave + 1,

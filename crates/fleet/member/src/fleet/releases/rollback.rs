@@ -3,7 +3,7 @@ use std::rc::Rc;
 
 use dwcp_api::RollbackRequest;
 use dwcp_config::MemberSelector;
-use dwcp_orchestration::order::{Intent, Keep, Order, OrderId};
+use dwcp_orchestration::order::{Intent, Kind, Order, OrderId};
 use dwcp_orchestration::release::{Condition, DIGEST_DIGITS_MIN, Group, Origin, Release};
 use dwcp_outcome::text::clean;
 
@@ -14,7 +14,7 @@ use super::exchange::{exchange_order, has_failed_everywhere};
 use super::store::Snapshot;
 use super::words::{command, label, shell_word, unnamed};
 use crate::fleet::Fleet;
-use crate::fleet::orders::{self, OrderError, Submission};
+use crate::fleet::orders::{self, OrderError};
 use crate::ports::LocalMember;
 
 /// One request to undo the latest release of a group.
@@ -190,7 +190,9 @@ impl<'a> Undo<'a> {
             }
         };
         let mut order = Order { receivers: part.sites, ..self.order_for(&target)? };
-        order.options.keep = Some(Keep { to: part.selector, watched: None });
+        if let Kind::Rollback(rollback) = &mut order.kind {
+            rollback.to = part.selector;
+        }
         submit(self.fleet, order, self.operator).await
     }
 
@@ -241,7 +243,7 @@ impl<'a> Undo<'a> {
 
     /// A repeated command must go neither further back nor forward again.
     fn refuse_repeat(&self) -> Result<(), OrderError> {
-        if self.latest.order.options.undone().is_none()
+        if self.latest.order.undone().is_none()
             && self.group.record.aborted().is_none_or(|it| it.id == self.latest.id)
         {
             return Ok(());
@@ -287,7 +289,7 @@ impl<'a> Undo<'a> {
         self.check_authority()?;
         let mut replaced = self.open_orders();
         // An exchange undoes only one switch, so the stable release stays if that was a candidate's.
-        replaced.retain(|id| order.options.reverted().is_none() || *id == self.latest.id);
+        replaced.retain(|id| order.reverted().is_none() || *id == self.latest.id);
         let id = submit(self.fleet, order, self.operator).await?;
         if replaced.is_empty() || has_failed_everywhere(self.fleet, id).await {
             return Ok(id);
@@ -319,9 +321,7 @@ pub(super) async fn submit(
 ) -> Result<OrderId, OrderError> {
     let roster = fleet.cluster.member()?.roster();
     order.receivers.retain(|name| roster.by_name(name).is_some());
-    Ok(orders::submit(fleet, Submission { order, key: None, operator: Some(operator.name.clone()) })
-        .await?
-        .id)
+    Ok(super::submit(fleet, order, None, Some(&operator.name)).await?.id)
 }
 
 const CHOICES_MAX: usize = 5;

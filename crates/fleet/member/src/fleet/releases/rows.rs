@@ -223,7 +223,7 @@ impl<'a> View<'a> {
                 site.command = Some(format!("dwcp orders resume {}", release.id));
                 SiteState::Blocked
             }
-            OrderPartState::Pending if progress.is_none() && !release.plan().is_empty() => {
+            OrderPartState::Pending if progress.is_none() => {
                 site.reason = Some("it has not reported yet; if that lasts, check its version".into());
                 SiteState::Loading
             }
@@ -252,19 +252,14 @@ impl<'a> View<'a> {
         let fits = |other: Option<&str>| digest.zip(other).is_none_or(|(own, other)| own == other);
         let own = self.releases.iter().find(|it| it.id == tree.order && fits(it.digest()));
         let equal = self.releases.iter().filter(|it| digest.is_some() && it.digest() == digest);
-        let archived = || {
-            self.snapshot
-                .catalog
-                .order(tree.order)
-                .filter(|it| fits(it.digest()))?
-                .order
-                .options
-                .release
-                .name
-                .clone()
-        };
-        let name =
-            own.into_iter().chain(equal).find_map(|release| release.plan().name.clone()).or_else(archived);
+        let archived =
+            || self.snapshot.catalog.order(tree.order).filter(|it| fits(it.digest()))?.order.release_name();
+        let name = own
+            .into_iter()
+            .chain(equal)
+            .find_map(|release| release.name())
+            .or_else(archived)
+            .map(str::to_owned);
         name.or_else(|| (tree.order > 0 || digest.is_some()).then(|| unnamed(tree.order, digest)))
     }
 }

@@ -19,7 +19,9 @@ pub(crate) struct OrderRelease {
 
 /// `ledger` includes the ends that are not recorded yet.
 pub(crate) fn of_order(fleet: &Fleet, ledger: &Ledger) -> Option<OrderRelease> {
-    ledger.order.options.atomic?;
+    if !ledger.order.is_atomic() {
+        return None;
+    }
     let mut snapshot = Snapshot::recorded(fleet);
     // A failure that is only gossiped halts the release too, and a command that follows the order must see both together.
     if snapshot.catalog.order(ledger.id).is_some_and(|recorded| recorded.ends != ledger.ends) {
@@ -48,11 +50,11 @@ fn describe_alone(fleet: &Fleet, release: &Release) -> dwcp_api::Release {
     let source = format!("{}:{}", order.sources.join(","), order.from.path().unwrap_or_default());
     dwcp_api::Release {
         order: release.id,
-        name: release.plan().name.clone(),
+        name: release.name().map(str::to_owned),
         digest: release.digest().map(str::to_owned),
         source: source.replace(char::is_control, " "),
         created_at: Timestamp::from_unix_ms(order.created_ms),
-        restores: release.plan().restores.as_ref().map(|target| target.order),
+        restores: release.order.restored().map(|target| target.order),
         halted: false,
         rolled_back_by: release.rolled_back_by,
         outcome: release.fate.map(|fate| match fate {
@@ -70,7 +72,7 @@ fn describe_alone(fleet: &Fleet, release: &Release) -> dwcp_api::Release {
 }
 
 pub(super) fn describe_candidate(candidate: &Candidate) -> ReleaseCandidate {
-    let plan = candidate.release.plan();
+    let plan = candidate.release.order.waves();
     let halt = |halt: &Halt| ReleaseHalt {
         cause: match halt.cause {
             HaltCause::HookFailed => ReleaseHaltCause::HookFailed,

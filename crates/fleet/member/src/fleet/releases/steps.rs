@@ -143,7 +143,7 @@ impl<'a> Steps<'a> {
     }
 
     async fn exchange_forward(&self) -> Result<Result<ReleaseReport, SwarmError>, Stop> {
-        let Some(reverted) = self.switch.ledger.order.options.reverted() else {
+        let Some(reverted) = self.switch.ledger.order.reverted() else {
             return self.exchange(&SwitchRequest { digest: self.required_digest(), ..self.request() }).await;
         };
         let mut request = SwitchRequest { reverted: Some(reverted.key), ..self.request() };

@@ -1,52 +1,76 @@
-//! What the submission of an atomic order checks, and what it adds to the records of the releases.
+//! Submits an atomic order, together with its change to the record of the release.
+use std::rc::Rc;
+
 use dwcp_cluster::RecordWrite;
-use dwcp_orchestration::order::{Order, OrderId};
+use dwcp_orchestration::order::Order;
 use dwcp_orchestration::release::Release;
 
 use super::store::{Snapshot, changed_meanwhile};
 use super::words::{command, shell_word};
 use crate::fleet::Fleet;
-use crate::fleet::orders::{self, OrderError};
+use crate::fleet::orders::{self, OrderError, Prepared, Submitted};
 use crate::ports::LocalMember;
 
 /// What the record of a release keeps about its submission.
-pub(crate) struct Provenance {
+struct Provenance<'a> {
     /// Who has submitted it.
-    pub(crate) operator: Option<String>,
+    operator: Option<&'a str>,
     /// The stamp of the source's scan.
-    pub(crate) stamp: Option<u64>,
+    stamp: Option<u64>,
 }
 
-/// The order of this node's candidate, if a new order with this stamp would only repeat it.
-pub(crate) fn repeated_candidate(
-    fleet: &Fleet,
-    local: &LocalMember,
-    order: &Order,
-    stamp: u64,
-) -> Option<OrderId> {
-    order.options.atomic?;
-    orders::refresh(fleet, local);
-    let snapshot = Snapshot::current(fleet);
-    snapshot.catalog.repeated_candidate(&snapshot.name, order, stamp)
+/// Records an atomic order, unless it only repeats an earlier request with this idempotency key, or this node's candidate.
+pub(crate) async fn submit(
+    fleet: &Rc<Fleet>,
+    order: Order,
+    key: Option<&str>,
+    operator: Option<&str>,
+) -> Result<Submitted, OrderError> {
+    if let Some(submitted) = orders::begin_submission(fleet, &order, key).await? {
+        return Ok(submitted);
+    }
+    let Prepared { order, stamp, .. } = prepare(fleet, order).await?;
+    let order = orders::with_stamp(fleet, order).await?;
+    if let Some(stamp) = stamp {
+        orders::refresh(fleet, &*fleet.cluster.member()?);
+        let snapshot = Snapshot::current(fleet);
+        if let Some(id) = snapshot.catalog.repeated_candidate(&snapshot.name, &order, stamp) {
+            return Ok(Submitted { id, is_replay: true });
+        }
+    }
+    let provenance = Provenance { operator, stamp };
+    orders::record(fleet, key, &order, |local, write| add_record(fleet, local, &order, &provenance, write))
+        .await
+}
+
+/// Records the next version of a watched release.
+pub(crate) async fn submit_version(fleet: &Rc<Fleet>, order: &Order) -> Result<Submitted, OrderError> {
+    let provenance =
+        Provenance { operator: Some("watch"), stamp: order.watched().map(|watched| watched.stamp) };
+    orders::record(fleet, None, order, |local, write| add_record(fleet, local, order, &provenance, write))
+        .await
+}
+
+/// Checks an atomic order against the other releases, and asks its participants.
+pub(crate) async fn prepare(fleet: &Rc<Fleet>, order: Order) -> Result<Prepared, OrderError> {
+    check_nesting(fleet, &order)?;
+    orders::prepare(fleet, order).await
 }
 
 /// Adds the record of a release to the write of its order.
-pub(crate) fn add_submission(
+fn add_record(
     fleet: &Fleet,
     local: &LocalMember,
     order: &Order,
-    provenance: &Provenance,
+    provenance: &Provenance<'_>,
     write: &mut RecordWrite,
 ) -> Result<(), OrderError> {
-    if order.options.atomic.is_none() {
-        return Ok(());
-    }
     let snapshot = Snapshot::current(fleet);
     let Some(mut update) = snapshot.catalog.submission(&snapshot.name, order, snapshot.now_ms) else {
         return Ok(());
     };
     // The sites are asked before a rollback is recorded, and it must not undo a release that has come since.
-    let is_later = |release: &Release| order.options.undone().is_some_and(|undone| release.id > undone);
+    let is_later = |release: &Release| order.undone().is_some_and(|undone| release.id > undone);
     // The same holds for the scan of a watch, whose stable release stays in force beside another candidate.
     let first = order.watched().and_then(|watched| watched.first);
     let desired =
@@ -56,16 +80,16 @@ pub(crate) fn add_submission(
     if is_overtaken || update.record.active().any(is_later) {
         return Err(changed_meanwhile(&update.record.path));
     }
-    update.record.submitted_by.clone_from(&provenance.operator);
+    update.record.submitted_by = provenance.operator.map(str::to_owned);
     update.record.submitted_stamp = provenance.stamp;
     snapshot.add(local, &update, write);
     Ok(())
 }
 
 /// Refuses an atomic order whose switch would move the release of another destination away, or count as its edit.
-pub(crate) fn check_nesting(fleet: &Fleet, order: &Order) -> Result<(), OrderError> {
+fn check_nesting(fleet: &Fleet, order: &Order) -> Result<(), OrderError> {
     // Version 0.4.0 has accepted such destinations, and they can still be rolled back.
-    if order.options.atomic.is_none() || order.options.undone().is_some() {
+    if order.undone().is_some() {
         return Ok(());
     }
     let Snapshot { catalog, name, .. } = Snapshot::recorded(fleet);

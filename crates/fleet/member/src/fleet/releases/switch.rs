@@ -16,7 +16,6 @@ use crate::swarm::NO_DIGEST;
 /// Whether the release's waves, its window and the holds let this site switch now.
 pub(crate) fn is_due(fleet: &Fleet, ledger: &Ledger, assigned: Option<&Assigned>) -> bool {
     let book = fleet.orders.book();
-    let options = &ledger.order.options;
     let path = ledger.release_path().unwrap_or_default();
     // A cancelled or paused order leaves the current release in place.
     if ledger.state() != State::Running || book.is_switching(&path, Some(ledger.id)) {
@@ -26,8 +25,8 @@ pub(crate) fn is_due(fleet: &Fleet, ledger: &Ledger, assigned: Option<&Assigned>
         return false;
     }
     // A single order has no waves, and applies even if a later one follows.
-    if options.keep.is_none() {
-        return options.release.is_window_open(fleet.now().unix_ms) && !book.own.held.contains(&path);
+    if ledger.order.selector().is_none() {
+        return ledger.order.window().is_open(fleet.now().unix_ms) && !book.own.held.contains(&path);
     }
     // If the site was cut off while it waited for its wave, the release may have halted since.
     let is_outdated = ledger.current_step().is_some() && book.stale_since.is_some();
@@ -39,7 +38,7 @@ pub(crate) fn begin_switch(fleet: &Rc<Fleet>, ledger: &Ledger, assigned: Option<
     let mut book = fleet.orders.book_mut();
     // Without a stored record, a site returns to an earlier release only after a command.
     let is_stored = book.releases.release(ledger.id).is_some_and(|(group, _)| group.origin == Origin::Stored);
-    let returns_by_itself = ledger.order.options.release.auto_rollback && is_stored;
+    let returns_by_itself = ledger.order.auto_rollback() && is_stored;
     let trees = book.trees(&ledger.release_path().unwrap_or_default());
     let root = fleet.swarms.status(ledger.swarm_key()).and_then(|status| status.root);
     let proven = book.releases.proven_tree(&trees, ledger);

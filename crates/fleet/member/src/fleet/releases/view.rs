@@ -57,7 +57,7 @@ fn destination(fleet: &Fleet, snapshot: &Snapshot, group: &Group) -> Option<Rele
             .iter()
             .filter(|it| it.record.path == record.path)
             .flat_map(|it| it.record.releases())
-            .all(|it| it.id <= failed.id || it.order.options.undone().is_some())
+            .all(|it| it.id <= failed.id || it.order.undone().is_some())
     };
     let failed = if group.origin == Origin::Once { None } else { record.failed() };
     let is_in_force = group.origin != Origin::Once && record.desired().is_some();
@@ -131,8 +131,7 @@ fn destination_notice(
         };
         return Some(format!("no order delivers the release to new sites any more; {fix}"));
     };
-    let undone =
-        desired.order.options.undone().and_then(|id| group.record.history.iter().find(|it| it.id == id));
+    let undone = desired.order.undone().and_then(|id| group.record.history.iter().find(|it| it.id == id));
     if group.record.candidate.is_none() && group.record.are_waves_held() {
         return Some(format!(
             "an operator holds the waves of the next release, until `{}`",

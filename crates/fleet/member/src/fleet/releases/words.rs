@@ -10,9 +10,9 @@ pub(super) fn command(catalog: &Catalog, group: &Group, verb: &str) -> String {
 
 /// Such a command that names a release, so that it is refused once another has replaced that.
 pub(super) fn command_for(catalog: &Catalog, group: &Group, verb: &str, release: &Release) -> String {
-    let is_unique = |name: &&String| group.record.releases().filter(|it| it.is_called(name)).count() == 1;
-    let name = release.plan().name.as_ref().filter(|name| is_unique(name) && !name.starts_with('-'));
-    let name = name.cloned().unwrap_or_else(|| release.id.to_string());
+    let is_unique = |name: &&str| group.record.releases().filter(|it| it.is_called(name)).count() == 1;
+    let name = release.name().filter(|name| is_unique(name) && !name.starts_with('-'));
+    let name = name.map_or_else(|| release.id.to_string(), str::to_owned);
     format!(
         "dwcp releases {verb} {} {name}{}",
         shell_word(&group.record.path),
@@ -44,7 +44,7 @@ pub(super) fn shell_word(text: &str) -> String {
 
 /// `v42`, or else the start of the digest, or else `order 17`.
 pub(super) fn label(release: &Release) -> String {
-    release.plan().name.clone().unwrap_or_else(|| unnamed(release.id, release.digest()))
+    release.name().map_or_else(|| unnamed(release.id, release.digest()), str::to_owned)
 }
 
 pub(super) fn unnamed(id: OrderId, digest: Option<&str>) -> String {

@@ -3,9 +3,16 @@ use super::*;
 
 /// An order that was submitted for lima, and whose selector also matches oslo.
 fn standing() -> Order {
-    let mut order = Order { receivers: names("lima"), ..order() };
-    order.options.keep = Some(Keep { to: "oslo,lima,paris".into(), watched: None });
-    order
+    selecting("oslo,lima,paris", false)
+}
+
+fn selecting(selector: &str, delete: bool) -> Order {
+    let copy = PlainCopy { merge: Merge { delete, ..Merge::default() }, base: None };
+    Order {
+        receivers: names("lima"),
+        kind: Kind::Standing(copy, Keep { to: selector.into(), watched: None }),
+        ..order()
+    }
 }
 
 fn done_at_lima() -> Tables {
@@ -68,7 +75,8 @@ fn only_a_watched_order_outlives_a_failure_of_its_source() {
     let mut ledger = done_at_lima().first();
     ledger.add_end("paris", end(Outcome::Failed));
     assert!(!ledger.is_in_force());
-    ledger.order.options.keep.as_mut().unwrap().watched = Some(Watched::default());
+    ledger.order.kind =
+        Kind::Standing(PlainCopy::default(), Keep { to: "lima".into(), watched: Some(Watched::default()) });
     assert!(ledger.is_in_force() && !ledger.keeps_parts());
     ledger.add_end("paris", end(Outcome::Withdrawn));
     assert!(!ledger.is_in_force());
@@ -78,15 +86,13 @@ fn only_a_watched_order_outlives_a_failure_of_its_source() {
 fn an_order_replaces_its_authors_earlier_one_for_the_same_place_and_members() {
     let ledgers = done_at_lima().read_with(&Without(&[]), &Ledgers::new()).0;
     let other_source = Order { from: Location::Export("other/v42".into()), ..standing() };
-    let mut other_members = standing();
-    other_members.options.keep = Some(Keep { to: "lima".into(), watched: None });
     for (order, author, count) in [
         (standing(), "rome", 1),
-        (Order { delete: true, ..other_source.clone() }, "rome", 1),
+        (Order { kind: selecting("oslo,lima,paris", true).kind, ..other_source.clone() }, "rome", 1),
         (other_source, "rome", 0),
         (standing(), "lima", 0),
         (Order { into: Location::Export("elsewhere/".into()), ..standing() }, "rome", 0),
-        (other_members, "rome", 0),
+        (selecting("lima", false), "rome", 0),
         (order(), "rome", 0),
     ] {
         assert_eq!(replaced_by(&order, author, &ledgers).len(), count, "{order:?} {author}");

@@ -319,10 +319,8 @@ impl Book {
 
     /// Removes the oldest orders, except the targets of rollbacks, which decide whom a site serves.
     fn bound_archive(&mut self, ledgers: &Ledgers) {
-        let targets: BTreeSet<OrderId> = ledgers
-            .values()
-            .filter_map(|it| Some(it.order.options.release.restores.as_ref()?.order))
-            .collect();
+        let targets: BTreeSet<OrderId> =
+            ledgers.values().filter_map(|it| Some(it.order.restored()?.order)).collect();
         let mut count = self.archive.len();
         let mut ends: usize = self.archive.values().map(|ledger| ledger.ends.len()).sum();
         self.archive.retain(|id, ledger| {

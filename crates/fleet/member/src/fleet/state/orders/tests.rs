@@ -1,7 +1,7 @@
 //! Tests of the archive and of the files that survive a restart.
 use std::task::{Context, Waker};
 
-use dwcp_orchestration::order::{Location, Order, Outcome, Purpose, State, Terms};
+use dwcp_orchestration::order::{Kind, Location, Order, Outcome, State, Terms};
 
 use super::*;
 use crate::ports::{FileChange, FileRequest, Output};
@@ -10,14 +10,11 @@ const CLUSTER: Option<[u8; 32]> = Some([1; 32]);
 
 fn ledger(id: OrderId, receiver: &str) -> (OrderId, Arc<Ledger>) {
     let order = Order {
-        purpose: Purpose::Copy,
+        kind: Kind::Copy(Default::default()),
         sources: vec!["paris".into()],
         from: Location::Export("builds/a".into()),
         receivers: vec![receiver.into()],
         into: Location::Export("data/".into()),
-        dataset: None,
-        delete: false,
-        safeguards: Default::default(),
         options: Default::default(),
         bytes: 1,
         entries: 1,

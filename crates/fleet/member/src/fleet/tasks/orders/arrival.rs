@@ -47,14 +47,14 @@ impl Arrival {
             *self = if switch.result.is_some() { Self::Incomplete } else { Self::Switching };
             return switch.result.clone();
         }
-        let options = &ledger.order.options;
+        let order = &ledger.order;
         let is_complete = observation.result.as_ref().is_some_and(|end| end.outcome == Outcome::Done);
         // A revert has no data to wait for.
-        if !is_complete && options.reverted().is_none() {
+        if !is_complete && order.reverted().is_none() {
             *self = Self::Incomplete;
             return observation.result.clone();
         }
-        if options.atomic.is_some() {
+        if order.is_atomic() {
             return self.await_turn(fleet, ledger, name, assigned, observation);
         }
         if observation.denial.is_some() || orders::hook(fleet, ledger).is_none() {

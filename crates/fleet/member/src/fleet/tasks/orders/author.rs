@@ -210,7 +210,7 @@ impl Author<'_> {
         let id = candidate.release.id;
         let mut own = catalog.ledgers().values().filter(|it| it.author == self.group.author);
         // The release is still in force, so that attempt has failed at every site, and another would too.
-        if let Some(failed) = own.find(|it| it.order.options.reverted().is_some_and(|it| it.id == id)) {
+        if let Some(failed) = own.find(|it| it.order.reverted().is_some_and(|it| it.id == id)) {
             self.fleet
                 .orders
                 .book_mut()

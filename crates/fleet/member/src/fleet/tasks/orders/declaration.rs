@@ -39,7 +39,7 @@ impl Declaration<'_> {
                 (Role::Source, Origin::Stored { .. }) => swarm::Role::Holder,
             },
             path: access.release.map_or(access.data, |release| release.directory),
-            remote_path: if order.dataset.is_some() {
+            remote_path: if order.dataset().is_some() {
                 Vec::new()
             } else {
                 remote.path().unwrap_or_default().into()
@@ -55,7 +55,7 @@ impl Declaration<'_> {
             weight: ledger.terms.priority.weight(),
             versions: Versions { is_repair, ..versions },
         };
-        let part = match &order.options.release.restores {
+        let part = match order.restored() {
             Some(target) => self.confine_rollback(part, target)?,
             None => part,
         };
@@ -66,7 +66,7 @@ impl Declaration<'_> {
     /// or write the order itself. Being a source therefore gives no right to the data.
     fn confine_copy(&self, mut part: DeclaredPart) -> DeclaredPart {
         let order = &self.ledger.order;
-        if order.dataset.is_none() {
+        if order.dataset().is_none() {
             return part;
         }
         match self.role {
@@ -108,11 +108,11 @@ impl Declaration<'_> {
     fn origin(&self) -> Option<Origin> {
         let order = &self.ledger.order;
         let stored = |root: &str| Some(Origin::Stored { root: blake3::Hash::from_hex(root).ok()?.into() });
-        if let Some(target) = &order.options.release.restores {
+        if let Some(target) = order.restored() {
             return stored(&target.root);
         }
         if order.from == Location::Pool {
-            return stored(order.dataset.as_ref()?.manifest.as_ref()?);
+            return stored(order.dataset()?.manifest.as_ref()?);
         }
         let source = self.mesh.member_named(order.sources.first()?)?;
         let name = if self.role == Role::Source {
@@ -126,8 +126,7 @@ impl Declaration<'_> {
     /// The author of a rollback needs only the right to write. A site therefore serves the release only to the members for
     /// which the original order was meant, and only if it has taken part in that order itself.
     fn confine_rollback(&self, mut part: DeclaredPart, target: &Restored) -> Option<DeclaredPart> {
-        let original =
-            self.fleet.orders.ledger(target.order).filter(|it| it.order.options.undone().is_none());
+        let original = self.fleet.orders.ledger(target.order).filter(|it| it.order.undone().is_none());
         if self.role == Role::Source {
             // The author's right to read this path has been checked.
             let original = original.filter(|it| it.order.from == self.ledger.order.from)?;

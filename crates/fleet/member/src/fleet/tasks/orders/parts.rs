@@ -189,7 +189,7 @@ impl<'a> Parts<'a> {
             self.is_undecided |= run.is_some() && !round.is_caught_up;
             return Progress::default();
         };
-        let is_revert = ledger.order.options.reverted().is_some();
+        let is_revert = ledger.order.reverted().is_some();
         if is_revert && role == Role::Source {
             return Progress { phase: Phase::Running, ..Progress::default() };
         }
@@ -272,7 +272,7 @@ impl<'a> Parts<'a> {
             let stalled = Duration::from_millis(observation.stalled_ms);
             // Before the first arrival, a stall may only mean that the source is still hashing. Only a release
             // outlasts its source.
-            let can_starve = ledger.delivered.is_some() && ledger.order.options.atomic.is_some();
+            let can_starve = ledger.delivered.is_some() && ledger.order.is_atomic();
             let obstacle =
                 || run.as_ref()?.obstacle(fleet, &ledger, if can_starve { stalled } else { Duration::ZERO });
             let wait = if progress.is_switching {
@@ -363,7 +363,7 @@ impl<'a> Parts<'a> {
 
 impl Round<'_> {
     fn clearance(&self, ledger: &Ledger) -> Clearance {
-        if ledger.order.options.atomic.is_none() || !ledger.is_in_force() {
+        if !ledger.order.is_atomic() || !ledger.is_in_force() {
             return clearance(&self.claims, ledger.id);
         }
         // A desired release applies whatever later orders have written. A later release replaces it by another rule.
@@ -407,7 +407,7 @@ fn describe_part(ledger: &Ledger, role: Role) -> String {
     let (from, into, sources) = (place(&order.from), place(&order.into), order.sources.join(","));
     match role {
         Role::Source => format!("part started: send {from} to {}", order.receivers.join(", ")),
-        Role::Receiver if order.delete => {
+        Role::Receiver if order.merge().delete => {
             format!("part started: receive {sources}:{from} into {into}, with deletion")
         }
         Role::Receiver => format!("part started: receive {sources}:{from} into {into}"),

@@ -134,7 +134,7 @@ impl Run {
     pub(super) fn complete(&self, ledger: &Ledger, end: End) -> End {
         let Some(status) = &self.status else { return end };
         let bytes = if self.role == Role::Source { status.total_bytes } else { status.verified_bytes };
-        let is_copy = end.outcome == Outcome::Done && ledger.order.dataset.is_some();
+        let is_copy = end.outcome == Outcome::Done && ledger.order.dataset().is_some();
         let root = if is_copy || end.report.digest.is_some() { status.root } else { None };
         let manifest = root.map(|root| blake3::Hash::from_bytes(root).to_hex().to_string()).or(end.manifest);
         let Report { deleted, omitted, omissions, notes, note_kinds, .. } = self.report(ledger, status);
@@ -155,11 +155,11 @@ impl Run {
             return Report::default();
         }
         let report = Report {
-            deleted: if ledger.order.delete { status.report.deleted } else { None },
+            deleted: if ledger.order.merge().delete { status.report.deleted } else { None },
             ..status.report.clone()
         };
         // The order that first sent a data set or a restored release has reported its omissions.
-        if ledger.order.from == Location::Pool || ledger.order.options.undone().is_some() {
+        if ledger.order.from == Location::Pool || ledger.order.undone().is_some() {
             Report { omitted: 0, omissions: Vec::new(), ..report }
         } else {
             report
@@ -168,7 +168,7 @@ impl Run {
 
     pub(super) fn progress(&self, ledger: &Ledger, now: Instant) -> Progress {
         // A revert has no part in the dataplane.
-        if ledger.order.options.reverted().is_some() {
+        if ledger.order.reverted().is_some() {
             return Progress { phase: Phase::Running, ..Progress::default() };
         }
         let Some(status) = &self.status else {
@@ -192,8 +192,8 @@ impl Run {
             rate_bytes_per_s: if is_source { status.send_bytes_per_s } else { status.receive_bytes_per_s },
             bytes_sent: status.sent_bytes,
             available_permille: available_permille(status, ledger.order.bytes),
-            is_ready: ledger.order.options.atomic.is_some() && self.arrival.is_ready(),
-            is_switching: ledger.order.options.atomic.is_some() && self.arrival.is_switching(),
+            is_ready: ledger.order.is_atomic() && self.arrival.is_ready(),
+            is_switching: ledger.order.is_atomic() && self.arrival.is_switching(),
             ..Progress::default()
         }
     }

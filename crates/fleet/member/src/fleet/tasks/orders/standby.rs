@@ -36,7 +36,7 @@ impl Standby {
         observation: &Observation,
         part: DeclaredPart,
     ) -> DeclaredPart {
-        if ledger.order.options.keep.is_none() {
+        if ledger.order.selector().is_none() {
             return part;
         }
         let is_source = ledger.role(name) == Some(Role::Source);

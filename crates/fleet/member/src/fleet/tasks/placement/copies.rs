@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
 use dwcp_cluster::{Condition, RecordId, RecordWrite};
-use dwcp_orchestration::order::{self, Location, OrderId, Purpose};
+use dwcp_orchestration::order::{self, DatasetTask, Location, OrderId};
 use dwcp_orchestration::placement::{
     Action, COPIES, DataSet, Disk, Holder, Names, OnDisk, Outcome, POOLS, Step, View, Witness,
 };
@@ -174,9 +174,9 @@ async fn perform(fleet: &Rc<Fleet>, local: &Rc<LocalMember>, set: &DataSet, acti
             return delete(fleet, local, set, witnesses, *pools_version).await;
         }
         Action::Transfer { targets, is_repair, is_retry } => {
-            let purpose = if *is_repair { Purpose::Repair } else { Purpose::Move };
+            let task = if *is_repair { DatasetTask::Repair } else { DatasetTask::Move };
             let counted = if *is_retry { Names::new() } else { targets.iter().cloned().collect() };
-            return placement::pass_on(fleet, local, set, targets, purpose, &counted).await;
+            return placement::pass_on(fleet, local, set, targets, task, &counted).await;
         }
         Action::ReadBack { holder, pieces, .. } => {
             return placement::read_back(fleet, local, set, holder, *pieces).await;

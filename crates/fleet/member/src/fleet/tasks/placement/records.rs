@@ -51,7 +51,7 @@ pub(super) async fn run(fleet: &Rc<Fleet>, local: &LocalMember) {
 fn first_order<'a>(view: &View, ledgers: &'a Ledgers, set: &DataSet) -> Option<&'a Ledger> {
     let is_first = |ledger: &&Ledger| {
         let Ledger { order, author, .. } = ledger;
-        order.purpose == Purpose::Store
+        order.purpose() == Purpose::Store
             && set.sponsor.as_ref() == Some(author)
             && placement::set_of(&view.catalog, order).is_some_and(|other| other.id == set.id)
     };

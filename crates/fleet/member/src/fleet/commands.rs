@@ -1,11 +1,14 @@
-//! An operator's requests about orders, from the request's document to its result.
+//! An operator's requests about orders, from the request's document to its result. It sends each kind of order to its module.
 use std::rc::Rc;
 
-use dwcp_api::{Order, OrderAction, OrderChange, OrderList, OrderQuery, OrderQuote, SafeguardedOrderRequest};
+use dwcp_api::{
+    Order, OrderAction, OrderChange, OrderList, OrderQuery, OrderQuote, ReleaseRequest,
+    SafeguardedOrderRequest,
+};
 use dwcp_cluster::OwnerKey;
-use dwcp_orchestration::order::{Intent, OrderId, Terms};
+use dwcp_orchestration::order::{self, Intent, OrderId, Terms};
 
-use super::{OrderError, Prepared, Submission, Submitted};
+use crate::fleet::orders::{OrderError, Prepared, Submitted};
 use crate::fleet::{Fleet, deadlines, orders, releases};
 
 /// Submits an order, and waits for the verdict on its deadline. `key` is an idempotency key.
@@ -15,26 +18,49 @@ pub async fn create(
     key: Option<&str>,
     operator: &str,
 ) -> Result<Submitted, OrderError> {
-    let submitted = submit(fleet, request, key, operator).await?;
+    if let Some(release) = as_release(request)? {
+        return create_release(fleet, &release, key, operator).await;
+    }
+    let mut timeless = request.clone();
+    timeless.by = None;
+    timeless.release.switch_at = None;
+    let submitted = submit_once(fleet, [request, &timeless], orders::resolve, key, operator).await?;
     deadlines::await_verdict(fleet, submitted.id).await?;
     Ok(submitted)
 }
 
-async fn submit(
+/// Submits a release. `key` is an idempotency key.
+pub async fn create_release(
     fleet: &Rc<Fleet>,
-    request: &SafeguardedOrderRequest,
+    request: &ReleaseRequest,
     key: Option<&str>,
     operator: &str,
 ) -> Result<Submitted, OrderError> {
-    // A repeated request gets its order even if the deadline has passed or the quorum has gone since.
-    let replay = || {
-        let Some(key) = key else { return Ok(None) };
-        let mut timeless = request.clone();
-        timeless.by = None;
-        timeless.release.switch_at = None;
-        timeless.keep |= timeless.release.switch_until.take().is_some();
-        orders::replayed(fleet, key, &orders::resolve(fleet, &timeless)?)
-    };
+    request.check().map_err(invalid)?;
+    let mut timeless = request.clone();
+    timeless.release.switch_at = None;
+    timeless.release.switch_until = None;
+    submit_once(fleet, [request, &timeless], releases::resolve, key, operator).await
+}
+
+fn as_release(request: &SafeguardedOrderRequest) -> Result<Option<ReleaseRequest>, OrderError> {
+    request.to_release().map_err(invalid)
+}
+
+fn invalid(reason: &str) -> OrderError {
+    OrderError::Invalid(reason.to_owned())
+}
+
+/// A repeated request gets its order even if its times have passed or the quorum has gone since. It is therefore compared
+/// in its `timeless` form.
+async fn submit_once<R>(
+    fleet: &Rc<Fleet>,
+    [request, timeless]: [&R; 2],
+    resolve: fn(&Fleet, &R) -> Result<order::Order, OrderError>,
+    key: Option<&str>,
+    operator: &str,
+) -> Result<Submitted, OrderError> {
+    let replay = || key.map_or(Ok(None), |key| orders::replayed(fleet, key, &resolve(fleet, timeless)?));
     let attempt = async {
         // A member that has just started may not know the labels yet. Only a new order needs the quorum, which is checked later.
         if fleet.cluster.member().is_ok_and(|local| !local.roster().is_caught_up) {
@@ -43,15 +69,7 @@ async fn submit(
         if let Some(submitted) = replay()? {
             return Ok(submitted);
         }
-        orders::submit(
-            fleet,
-            Submission {
-                order: orders::resolve(fleet, request)?,
-                key: key.map(str::to_owned),
-                operator: Some(operator.to_owned()),
-            },
-        )
-        .await
+        submit(fleet, resolve(fleet, request)?, key, Some(operator)).await
     };
     attempt.await.or_else(|error| {
         let error = orders::unless_in_doubt(fleet, key, error);
@@ -60,9 +78,48 @@ async fn submit(
     })
 }
 
+async fn submit(
+    fleet: &Rc<Fleet>,
+    order: order::Order,
+    key: Option<&str>,
+    operator: Option<&str>,
+) -> Result<Submitted, OrderError> {
+    if order.is_atomic() {
+        releases::submit(fleet, order, key, operator).await
+    } else {
+        orders::submit(fleet, order, key).await
+    }
+}
+
+/// Submits the next version of a watched source, unless the version in force is current, or the source has changed since it
+/// had the stamp `settled`. Returns the new order's ID.
+///
+/// The receivers are not asked, because one that refuses or cannot take part must not hold up the others.
+pub async fn next_version(
+    fleet: &Rc<Fleet>,
+    first: OrderId,
+    settled: Option<u64>,
+) -> Result<Option<OrderId>, OrderError> {
+    let Some(order) = orders::due_version(fleet, first, settled).await? else { return Ok(None) };
+    let submitted = if order.is_atomic() {
+        releases::submit_version(fleet, &order).await?
+    } else {
+        orders::record(fleet, None, &order, |_, _| Ok(())).await?
+    };
+    Ok(Some(submitted.id))
+}
+
 /// Quotes an order without submitting it.
 pub async fn quote(fleet: &Rc<Fleet>, request: &SafeguardedOrderRequest) -> Result<OrderQuote, OrderError> {
-    let Prepared { order, warnings, .. } = orders::prepare(fleet, orders::resolve(fleet, request)?).await?;
+    let order = match as_release(request)? {
+        Some(release) => releases::resolve(fleet, &release)?,
+        None => orders::resolve(fleet, request)?,
+    };
+    let Prepared { order, warnings, .. } = if order.is_atomic() {
+        releases::prepare(fleet, order).await?
+    } else {
+        orders::prepare(fleet, order).await?
+    };
     Ok(OrderQuote { warnings, ..deadlines::dry_run(fleet, &order).await? })
 }
 
@@ -140,6 +197,6 @@ pub async fn retry(fleet: &Rc<Fleet>, id: OrderId) -> Result<OrderId, OrderError
     match orders::retry(fleet, id) {
         _ if has_retried && orders::is_in_force(fleet, id) => Ok(id),
         Err(_) if has_retried => Ok(id),
-        order => Ok(orders::submit(fleet, Submission { order: order?, key: None, operator: None }).await?.id),
+        order => Ok(submit(fleet, order?, None, None).await?.id),
     }
 }
