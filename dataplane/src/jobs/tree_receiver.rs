@@ -240,15 +240,13 @@ impl Store {
     /// While the queue is empty, all reads and flushes proceed.
     fn next(&mut self, commands: &Orders<ReceiveCommand>) -> Option<ReceiveCommand> {
         loop {
-            if !self.unflushed.published.is_empty() {
-                self.end_publish();
-            }
+            self.conclude(Receiver::poll_publish);
             self.stage_postponed();
             self.advance_reads();
             self.compare_next();
             let has_reads = !self.readings.is_empty() || !self.comparisons.is_empty();
             if !has_reads
-                && let Some(delay) = self.unflushed.delay()
+                && let Some(delay) = self.flush_delay()
                 && let Ok(command) = commands.recv_timeout(delay)
             {
                 return Some(command);
@@ -268,13 +266,13 @@ impl Store {
                     Err(_) => continue,
                 }
             }
-            if !self.unflushed.is_publishing {
+            let Some(published) = self.publication() else {
                 return self.watch.idle(|| commands.recv().ok());
-            }
+            };
             // This wait is for storage, so it counts as a stall if it lasts.
             let mut either = Select::new();
             either.recv(commands);
-            either.recv(&self.unflushed.published);
+            either.recv(published);
             either.ready();
         }
     }

@@ -54,7 +54,7 @@ pub use receive::compare::offer_reply::Offered;
 pub use receive::deletion::backups::BackupDir;
 pub use receive::deletion::limit::DELETIONS_EXTENSION;
 pub use receive::history::HISTORY_EXTENSION;
-pub use receive::receiver::{Receiver, Totals, Unpacked};
+pub use receive::receiver::{Published, Receiver, Totals, Unpacked};
 pub use receive::resources::{ReceiverLimits, Resources};
 pub use receive::reuse::index::{is_similar_size, name_pattern};
 pub use receive::reuse::lookup::OtherFiles;

@@ -1,6 +1,5 @@
-//! Group commit for a receiving job. Packs are staged while the previous ones are flushed, and complete objects are
-//! collected so that their flushes overlap. A group starts as soon as the job's thread has no other command, unless
-//! another pack is about to arrive.
+//! Drives the group commit of a receiving job, and collects complete objects so that their flushes overlap. A group
+//! starts as soon as the job's thread has no other command, unless another pack is about to arrive.
 //!
 //! A pack is answered before its flush, so that a slow flush holds neither receive buffers nor the sender's window.
 //! That answer promises nothing to a later attempt, which asks for every file again. The job's result waits for all
@@ -8,65 +7,43 @@
 use std::mem::take;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver as Signals, Sender, bounded};
 use dwcp_abi::wire::{CHUNK_BYTES, ObjectEnd};
 use dwcp_engine::{Hash, OpenedObject};
-use dwcp_fstree::Receiver;
+use dwcp_fstree::{Failure, Published, Receiver, TreeError};
 
 use super::{QueuedPack, Store, verify_file};
 use crate::runtime_config::Refusal;
 use crate::shared::TreeReply;
 
 /// The work that waits for a flush.
+#[derive(Default)]
 pub(super) struct Unflushed {
-    /// The number of packs that were staged since the last publication began.
-    packs: usize,
     /// The latest pack was nearly full, so the sender probably has another.
     was_full: bool,
-    pub(super) is_publishing: bool,
     /// The error of a flush that has lost files of packs that were already answered. Every later pack and the end of
     /// the job fail with it.
     pub(super) failure: Option<Refusal>,
     /// Complete objects, with their digests and the results of reading them back.
     objects: Vec<(u64, Hash, Result<(), Refusal>)>,
-    notifier: Sender<()>,
-    /// Receives one message when the running publication is done.
-    pub(super) published: Signals<()>,
-}
-
-impl Default for Unflushed {
-    fn default() -> Self {
-        let (notifier, published) = bounded(1);
-        Self {
-            packs: 0,
-            was_full: false,
-            is_publishing: false,
-            failure: None,
-            objects: Vec::new(),
-            notifier,
-            published,
-        }
-    }
-}
-
-impl Unflushed {
-    /// How long to wait for a command before the flushes start. On fast storage, each pack would otherwise have a
-    /// publication of its own, which costs more than staging it.
-    pub(super) fn delay(&self) -> Option<Duration> {
-        let can_grow = self.was_full && self.packs > 0 && !self.is_publishing && self.objects.is_empty();
-        can_grow.then_some(NEXT_PACK_WAIT)
-    }
 }
 
 impl Store {
+    /// How long to wait for a command before the flushes start. On fast storage, each pack would otherwise have a
+    /// publication of its own, which costs more than staging it.
+    pub(super) fn flush_delay(&self) -> Option<Duration> {
+        let can_grow = self.unflushed.was_full && self.unflushed.objects.is_empty();
+        (can_grow && self.receiver.as_ref()?.can_publish()).then_some(NEXT_PACK_WAIT)
+    }
+
+    pub(super) fn publication(&self) -> Option<&Published> {
+        self.receiver.as_ref()?.publication()
+    }
+
     pub(super) fn add_pack(&mut self, pack: QueuedPack) {
         self.unflushed.was_full = pack.pack.bytes.length() > CHUNK_BYTES as usize / 2;
         self.stage(pack);
-        self.unflushed.packs += 1;
+        self.conclude(Receiver::poll_publish);
         if self.receiver.as_ref().is_some_and(Receiver::should_publish) {
-            self.end_publish();
-            self.start_flushes();
-        } else if self.unflushed.packs >= PACKS_MIN && !self.unflushed.is_publishing {
             self.start_flushes();
         }
     }
@@ -76,7 +53,6 @@ impl Store {
         let mut has_staged = false;
         while let Some(mut unpacked) = self.receiver.as_mut().and_then(Receiver::stage_postponed) {
             has_staged = true;
-            self.unflushed.packs += 1;
             for opened in self.answer(&mut unpacked) {
                 self.reply(self.worker, TreeReply::TargetOpened { job: self.job, opened });
             }
@@ -128,32 +104,20 @@ impl Store {
         {
             self.unflushed.failure = Some(Refusal::from(error));
         }
-        if !self.unflushed.is_publishing && take(&mut self.unflushed.packs) > 0 {
-            let notifier = self.unflushed.notifier.clone();
-            // The channel is empty, because `end_publish` has taken the previous message.
-            let notify = move || notifier.try_send(()).unwrap_or_default();
-            self.unflushed.is_publishing =
-                self.receiver.as_mut().is_some_and(|receiver| receiver.begin_publish(notify));
-        }
+        self.receiver.iter_mut().for_each(Receiver::begin_publish);
         self.commit_objects();
     }
 
     /// The time until a move should confirm the files that have arrived. It never does so during a publication.
     pub(super) fn next_checkpoint(&self) -> Option<Duration> {
-        let is_possible = !self.unflushed.is_publishing && self.unflushed.failure.is_none();
+        let is_possible = self.publication().is_none() && self.unflushed.failure.is_none();
         if is_possible { self.receiver.as_ref()?.next_checkpoint() } else { None }
     }
 
-    /// Waits for the running publication, if any.
-    pub(super) fn end_publish(&mut self) {
-        let is_publishing = take(&mut self.unflushed.is_publishing);
-        if !is_publishing {
-            return;
-        }
+    /// Calls [`Receiver::poll_publish`] or [`Receiver::end_publish`], and records the failures.
+    pub(super) fn conclude(&mut self, end: fn(&mut Receiver) -> Result<Vec<Failure>, TreeError>) {
         let Some(receiver) = self.receiver.as_mut() else { return };
-        let published = receiver.end_publish();
-        self.unflushed.published.try_iter().for_each(drop);
-        match published {
+        match end(receiver) {
             Ok(failures) => {
                 let failed: Vec<OpenedObject> =
                     failures.into_iter().filter_map(|failure| self.failed(failure)).collect();
@@ -165,9 +129,9 @@ impl Store {
 
     /// Completes everything that waits for a flush.
     pub(super) fn flush_all(&mut self) {
-        self.end_publish();
+        self.conclude(Receiver::end_publish);
         self.start_flushes();
-        self.end_publish();
+        self.conclude(Receiver::end_publish);
     }
 
     pub(super) fn commit_objects(&mut self) {
@@ -187,8 +151,6 @@ impl Store {
     }
 }
 
-/// A publication starts at this many packs even if more are queued.
-const PACKS_MIN: usize = 8;
 /// Half of the objects that a sender keeps open, so that it can send the other half during the flush.
 const OBJECTS_MAX: usize = 64;
 /// A pack takes this long at 1 Gbit/s.

@@ -16,6 +16,8 @@ use dwcp_abi::codec::CodecError;
 use dwcp_abi::wire::{Entry, EntryKind, ErrorCode, Pack, PackBody, open_pack};
 use dwcp_engine::Files;
 
+use self::publishing::GroupCommit;
+pub use self::publishing::Published;
 use super::admission::Admission;
 use super::admission::Gate;
 use super::compare::offer_reply::Offered;
@@ -94,6 +96,7 @@ pub struct Receiver {
     /// The stages search it, and a read error fails the job.
     pub(super) long_list: Option<Arc<LongList>>,
     pub(super) file_list: ReceivedList,
+    commit: GroupCommit,
 }
 
 impl Receiver {
@@ -103,7 +106,7 @@ impl Receiver {
     /// Those of the two steps.
     pub fn unpack(&mut self, pack: &[u8]) -> Result<Unpacked, TreeError> {
         let mut unpacked = self.stage(pack)?;
-        unpacked.failures.extend(self.writer.publish(&mut self.cx)?);
+        unpacked.failures.extend(self.publish()?);
         Ok(unpacked)
     }
 
@@ -155,6 +158,7 @@ impl Receiver {
         number: u64,
         pack: &Arc<impl SharedPack + 'static>,
     ) -> Result<Unpacked, TreeError> {
+        self.commit.packs += 1;
         let entries = (0..).map_while(|index| pack.part(index)).flat_map(Pack::new);
         self.sharing(Some(Arc::clone(pack) as _), |receiver| receiver.stage_as_pack(number, entries))
     }
@@ -187,6 +191,7 @@ impl Receiver {
         pack: &[u8],
         verified: Option<DigestKind>,
     ) -> Result<Unpacked, TreeError> {
+        self.commit.packs += 1;
         let (digest, entries) = open_pack(pack)?;
         if digest.is_some() && verified != Some(self.cx.plan.digest_kind) {
             return Err(TreeError::Damaged);
@@ -229,6 +234,7 @@ impl Receiver {
         let open_objects = if awaits_flush { usize::MAX } else { self.writer.objects.count() };
         let Due { entries, reply } =
             self.writer.postponed.next(self.cx.packs.first_missing(), open_objects)?;
+        self.commit.packs += 1;
         let mut unpacked = Unpacked { offered: reply, ..Unpacked::default() };
         let result = entries.iter().try_for_each(|(place, entry)| {
             unpacked.offers = *place;

@@ -9,7 +9,6 @@ use nix::errno::Errno;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
-use std::sync::mpsc;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -45,11 +44,15 @@ fn a_batch_is_published_in_order_while_the_next_one_is_staged() {
         inline(b"to/twice", b"7"),
     ];
     receiver.stage(&pack(&first)).unwrap();
-    let (notify, notified) = mpsc::channel();
-    assert!(receiver.begin_publish(move || notify.send(()).unwrap()));
+    let batch = *receiver.unpublished_batches().end();
+    receiver.begin_publish();
     receiver.stage(&pack(&[inline(b"to/twice", b"8"), inline(b"to/link", b"9")])).unwrap();
-    notified.recv().unwrap();
-    let failures = receiver.end_publish().unwrap();
+    // The second batch waits for the first.
+    receiver.begin_publish();
+    receiver.publication().unwrap().recv().unwrap_err();
+    assert_eq!(receiver.unpublished_batches(), batch..=batch + 1);
+    let failures = receiver.poll_publish().unwrap();
+    assert_eq!(receiver.unpublished_batches(), batch + 1..=batch + 1);
     assert_eq!(failures.iter().map(|failure| &failure.path[..]).collect::<Vec<_>>(), [b"to/full"]);
     assert_eq!(receiver.finish().unwrap().failed, 1);
     let files = ["new", "old", "empty", "after", "twice", "link"];
@@ -64,7 +67,7 @@ fn a_dropped_receiver_leaves_no_temporary_file_of_either_batch() {
     let mut receiver = in_bulk(receiver(space.path()));
     let entries = [inline(b"full", b"1"), inline(b"first/1", b"2"), inline(b"new", b"3")];
     receiver.stage(&pack(&entries)).unwrap();
-    assert!(receiver.begin_publish(|| ()));
+    receiver.begin_publish();
     receiver.stage(&pack(&entries)).unwrap();
     drop(receiver);
     assert!(names(space.path()).iter().all(|name| !name.contains(".dwcp.")));
@@ -113,7 +116,7 @@ fn a_late_write_error_in_the_background_fails_only_its_file() {
     };
     let mut receiver = receiver(&to);
     receiver.stage(&pack(&[inline(b"lost", b"!"), inline(b"good", b"x")])).unwrap();
-    assert!(receiver.begin_publish(|| ()));
+    receiver.begin_publish();
     assert_eq!(receiver.end_publish().unwrap()[0].path, b"lost");
     assert_eq!(receiver.finish().unwrap().failed, 1);
     assert_eq!(names(&to), ["good"]);

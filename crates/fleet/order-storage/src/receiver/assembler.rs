@@ -1,13 +1,14 @@
 //! Places verified pieces into their files, and completes each file when it has all of its pieces.
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use dwcp_abi::disk::PieceMark;
 use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
-use dwcp_fstree::{Escaped, Operation, TreeReader, Window, drop_cached_range};
+use dwcp_fstree::{Escaped, Operation, Receiver, TreeReader, Window, drop_cached_range};
 use dwcp_swarm::Bitmap;
 use dwcp_sys::fs::read_full;
 use dwcp_sys::payload_counters::{COPIED, copy_payload};
@@ -17,7 +18,7 @@ use super::old_files::OldFiles;
 use super::quick_check::may_be_unchanged;
 use super::state::State;
 use super::targets::{SharedTarget, Targets};
-use super::tree::{OPENED_TOGETHER_MAX, PartialFile, TreeWriter};
+use super::tree::{EndPublication, OPENED_TOGETHER_MAX, PartialFile, TreeWriter};
 use crate::block::Withdrawn;
 use crate::buffers::PieceBuffer;
 use crate::error::Error;
@@ -46,11 +47,8 @@ pub(super) struct Assembler {
     pub(super) examined: u32,
     /// The first piece of each large file that has failed.
     failed: Bitmap,
-    /// The pieces whose files are staged, and their size.
-    staged: Vec<u32>,
-    staged_bytes: usize,
-    /// The batch that another thread is flushing and renaming, while the next one is staged.
-    publishing: Option<Publication>,
+    /// The pieces whose files are staged, each after the number of its batch, in ascending order of that.
+    staged: VecDeque<(u64, u32)>,
 }
 
 /// A piece whose content has been verified.
@@ -89,24 +87,9 @@ pub(super) struct WholeFile<'a> {
     pub(super) is_there: Option<bool>,
 }
 
-#[derive(Debug)]
-struct Publication {
-    pieces: Vec<u32>,
-    /// It is set when the other thread has finished.
-    done: Arc<OnceLock<()>>,
-}
-
 impl Assembler {
     pub(super) fn new(tree: TreeWriter) -> Self {
-        Self {
-            tree,
-            is_new_tree: false,
-            examined: 0,
-            failed: Bitmap::default(),
-            staged: Vec::new(),
-            staged_bytes: 0,
-            publishing: None,
-        }
+        Self { tree, is_new_tree: false, examined: 0, failed: Bitmap::default(), staged: VecDeque::new() }
     }
 
     /// Places the pieces that are not held yet. Their files are written concurrently.
@@ -227,45 +210,15 @@ impl Assembler {
         piece.large_file.as_ref().is_some_and(|pieces| self.failed.contains(pieces.start))
     }
 
-    /// Gives the staged small files their names.
-    pub(super) fn publish(&mut self, shared: &Shared) -> Result<(), Error> {
-        self.end_publish(shared)?;
-        self.tree.publish()?;
-        mark_published(shared, &self.take_staged());
-        Ok(())
-    }
-
-    /// Starts publishing the staged files, once the previous batch is done. Returns the signal that they are done too.
-    pub(super) fn begin_publish(&mut self, shared: &Shared) -> Result<Option<Arc<OnceLock<()>>>, Error> {
-        self.end_publish(shared)?;
-        let done = Arc::new(OnceLock::new());
-        let signal = Arc::clone(&done);
-        let pieces = self.take_staged();
-        if !self.tree.begin_publish(move || *signal.get_or_init(|| ())) {
-            mark_published(shared, &pieces);
-            return Ok(None);
-        }
-        self.publishing = Some(Publication { pieces, done: Arc::clone(&done) });
-        Ok(Some(done))
-    }
-
-    /// Completes the running publication if that needs no waiting.
-    pub(super) fn poll_publish(&mut self, shared: &Shared) -> Result<(), Error> {
-        let is_done = self.publishing.as_ref().is_some_and(|publication| publication.done.get().is_some());
-        if is_done { self.end_publish(shared) } else { Ok(()) }
-    }
-
-    fn end_publish(&mut self, shared: &Shared) -> Result<(), Error> {
-        if let Some(publication) = self.publishing.take() {
-            self.tree.end_publish()?;
-            mark_published(shared, &publication.pieces);
+    /// Ends a publication, and releases the pieces whose files have their names by now.
+    pub(super) fn conclude(&mut self, shared: &Shared, end: EndPublication) -> Result<(), Error> {
+        self.tree.conclude(end)?;
+        let unpublished = self.tree.receiver.unpublished_batches();
+        while let Some((_, piece)) = self.staged.pop_front_if(|(batch, _)| *batch < *unpublished.start()) {
+            lock(&shared.ledger).unpublished.remove(&piece);
+            shared.state.mark(piece..piece + 1, PieceMark::Placed);
         }
         Ok(())
-    }
-
-    fn take_staged(&mut self) -> Vec<u32> {
-        self.staged_bytes = 0;
-        std::mem::take(&mut self.staged)
     }
 
     /// Keeps or stages whole files, and holds the pieces that they come from.
@@ -294,18 +247,21 @@ impl Assembler {
                 run[0].block,
             )?;
         }
-        for placement @ &Placement { piece, plain, via, .. } in pieces {
+        for placement @ &Placement { piece, via, .. } in pieces {
             // If all files were kept, partners can be served from their final names.
             if !files.is_empty() {
                 let block = placement.to_block();
                 lock(&shared.ledger).unpublished.insert(piece.number, block);
-                self.staged.push(piece.number);
-                self.staged_bytes += plain.len();
+                self.staged.push_back((*self.tree.receiver.unpublished_batches().end(), piece.number));
             }
             lock(&shared.ledger).hold(piece.number, piece.length.into(), via);
         }
-        if self.staged_bytes >= BATCH_BYTES_MAX || self.tree.should_publish() {
-            self.begin_publish(shared)?;
+        // A piece stays in memory even if only one of its files is staged, so the size of the batch is no limit.
+        let holds_too_much =
+            self.staged.len() * shared.manifest.head()?.piece_bytes as usize >= STAGED_BYTES_MAX;
+        self.conclude(shared, if holds_too_much { Receiver::end_publish } else { Receiver::poll_publish })?;
+        if holds_too_much || self.tree.receiver.should_publish() {
+            self.tree.receiver.begin_publish();
         }
         Ok(())
     }
@@ -416,14 +372,6 @@ pub(super) fn object(pieces: &Range<u32>) -> u64 {
     u64::from(pieces.start) + 1
 }
 
-/// Records that the files of these pieces have their names.
-fn mark_published(shared: &Shared, pieces: &[u32]) {
-    for &piece in pieces {
-        lock(&shared.ledger).unpublished.remove(&piece);
-        shared.state.mark(piece..piece + 1, PieceMark::Placed);
-    }
-}
-
 /// Whether a small file's final name already has its size, mtime and content.
 fn is_unchanged(old: &OldFiles, reader: &mut TreeReader, entry: &Entry<'_>, content: &[u8]) -> bool {
     let header = &entry.header;
@@ -435,7 +383,7 @@ fn is_unchanged(old: &OldFiles, reader: &mut TreeReader, entry: &Entry<'_>, cont
 }
 
 /// Pieces are served from memory until their files have their names.
-const BATCH_BYTES_MAX: usize = 8 << 20;
+const STAGED_BYTES_MAX: usize = 24 << 20;
 const WITHDRAWALS_MAX: usize = 16_384;
 /// The pieces of a file up to this size are joined in memory if they arrive together.
 const JOINED_BYTES_MAX: u64 = 512 << 10;

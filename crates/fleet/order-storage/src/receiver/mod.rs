@@ -19,8 +19,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use crossbeam_channel::RecvError;
 use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag, TreeOptions};
-use dwcp_fstree::{BackupDir, Escaped, FetchScope, Operation, ReadAt as _, Request, Root, Window};
+use dwcp_fstree::{BackupDir, Escaped, FetchScope, Operation, ReadAt as _, Receiver, Request, Root, Window};
 use dwcp_sys::payload_counters::copy_payload;
 
 pub use accept::{Accepted, Block};
@@ -279,15 +280,18 @@ impl Sink {
     /// The destination is full or has failed.
     pub fn flush(&self) -> Result<(), Error> {
         let published = self.work(|work| {
-            work.assembler.as_mut().map_or(Ok(None), |assembler| assembler.begin_publish(&self.shared))
+            let Some(assembler) = &mut work.assembler else { return Ok(None) };
+            assembler.conclude(&self.shared, Receiver::end_publish)?;
+            assembler.tree.receiver.begin_publish();
+            Ok(assembler.tree.receiver.publication().cloned())
         })?;
         // The lock is free meanwhile, so pieces keep arriving while the disk flushes.
         if let Some(published) = published {
-            published.wait();
+            let Err(RecvError) = published.recv();
         }
         let written = self.work(|work| {
             let Some(assembler) = &mut work.assembler else { return Ok(Vec::new()) };
-            assembler.poll_publish(&self.shared)?;
+            assembler.conclude(&self.shared, Receiver::poll_publish)?;
             Ok(assembler.tree.take_written())
         })?;
         // This shortens the flush before the rename. Each open file description reports a writeback error separately
@@ -321,7 +325,7 @@ impl Sink {
                 return Err(Error::Unavailable);
             }
             if let Some(assembler) = &mut work.assembler {
-                assembler.publish(&self.shared)?;
+                assembler.conclude(&self.shared, Receiver::publish)?;
             }
             if let Some(assembler) = work.assembler.take() {
                 let summary = assembler.tree.finish()?;

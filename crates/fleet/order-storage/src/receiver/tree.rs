@@ -17,6 +17,9 @@ use super::targets::{SharedTarget, Targets};
 use crate::buffers::PieceBuffer;
 use crate::error::Error;
 
+/// [`Receiver::publish`], [`Receiver::end_publish`] or [`Receiver::poll_publish`].
+pub(super) type EndPublication = fn(&mut Receiver) -> Result<Vec<Failure>, TreeError>;
+
 /// The tree that is being built.
 #[derive(Debug)]
 pub(super) struct TreeWriter {
@@ -62,8 +65,8 @@ impl TreeWriter {
         entries.chunks(PACK_ENTRIES_MAX).try_for_each(|pack| self.stage(pack).map(drop))
     }
 
-    /// Stages small files, each with its content. Content that lies in `block` is not copied. The files get their names in
-    /// [`TreeWriter::publish`].
+    /// Stages small files, each with its content. Content that lies in `block` is not copied. The files get their names when
+    /// their batch is published.
     pub(super) fn add_files(
         &mut self,
         files: &[(Entry<'_>, &[u8])],
@@ -193,26 +196,9 @@ impl TreeWriter {
         self.receiver.leave_out(object);
     }
 
-    /// Whether a batch has as many files as it should.
-    pub(super) fn should_publish(&self) -> bool {
-        self.receiver.should_publish()
-    }
-
-    /// Starts [`TreeWriter::publish`] on another thread, which calls `notify` when it is done. Returns false if nothing
-    /// is staged. Otherwise [`TreeWriter::end_publish`] must follow.
-    pub(super) fn begin_publish(&mut self, notify: impl Fn() + Send + Sync + 'static) -> bool {
-        self.receiver.begin_publish(notify)
-    }
-
-    /// Waits for the files of [`TreeWriter::begin_publish`].
-    pub(super) fn end_publish(&mut self) -> Result<(), Error> {
-        let failures = self.receiver.end_publish()?;
-        self.report(&failures)
-    }
-
-    /// Flushes and renames the staged files.
-    pub(super) fn publish(&mut self) -> Result<(), Error> {
-        let failures = self.receiver.publish()?;
+    /// Makes one of the receiver's calls that end a publication, and records the failures.
+    pub(super) fn conclude(&mut self, end: EndPublication) -> Result<(), Error> {
+        let failures = end(&mut self.receiver)?;
         self.report(&failures)
     }
 

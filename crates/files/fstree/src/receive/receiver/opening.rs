@@ -50,7 +50,16 @@ impl Receiver {
         // This consumes the previous attempt's file, so nothing may fail after it.
         writer.placer.resume_counts(&mut cx, resources.counts);
         let file_list = ReceivedList::new(resources.file_lists);
-        Ok(Self { cx, gate, decider, writer, deletion: Deletion::new(boundary), long_list, file_list })
+        Ok(Self {
+            cx,
+            gate,
+            decider,
+            writer,
+            deletion: Deletion::new(boundary),
+            long_list,
+            file_list,
+            commit: Default::default(),
+        })
     }
 }
 

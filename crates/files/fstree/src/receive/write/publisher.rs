@@ -1,5 +1,6 @@
 //! The thread that runs a job's batches, one at a time. On fast storage a batch has only a few packs, so a new thread for
 //! each would cost a large share of the job's time.
+use std::convert::Infallible;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -19,11 +20,11 @@ pub(super) struct Publisher {
     results: Mutex<Receiver<thread::Result<Batch>>>,
 }
 
-/// The arguments of [`Batch::run`], and the function to call after it.
+/// The arguments of [`Batch::run`], and the signal that is dropped after it.
 pub(super) struct Publication {
     pub(super) batch: Batch,
     pub(super) names: Option<TemporaryNames>,
-    pub(super) notify: Box<dyn FnOnce() + Send>,
+    pub(super) signal: crossbeam_channel::Sender<Infallible>,
 }
 
 impl Publisher {
@@ -54,7 +55,7 @@ impl Publisher {
 impl Publication {
     pub(super) fn run(mut self) -> Batch {
         self.batch.run(self.names.as_ref());
-        (self.notify)();
+        drop(self.signal);
         self.batch
     }
 }

@@ -1,5 +1,8 @@
 //! Flushes the staged entries of a [`Writer`] and gives them their names, at once or in the background.
+use std::convert::Infallible;
 use std::mem::take;
+
+use crossbeam_channel::Sender;
 
 use super::rename_into_place::RenameContext;
 use super::writer::Writer;
@@ -8,10 +11,6 @@ use crate::receive::context::Context;
 use crate::receive::receiver::{error, stop};
 
 impl Writer {
-    pub(crate) fn should_publish(&self) -> bool {
-        self.staged.is_half_full()
-    }
-
     pub(crate) fn publish(&mut self, cx: &mut Context) -> Result<Vec<Failure>, TreeError> {
         let mut failures = Vec::new();
         let published = self.publish_staged(cx, 0, &mut failures);
@@ -31,16 +30,13 @@ impl Writer {
         Ok(())
     }
 
-    pub(crate) fn begin_publish(
-        &mut self,
-        cx: &mut Context,
-        notify: impl Fn() + Send + Sync + 'static,
-    ) -> bool {
+    /// `signal` is dropped when the batch is done. Returns false if nothing is staged.
+    pub(crate) fn begin_publish(&mut self, cx: &mut Context, signal: Sender<Infallible>) -> bool {
         if self.staged.is_empty() {
             self.placer.count_published(cx, &[]);
             return false;
         }
-        self.staged.start(&self.placer.replacing(cx), Box::new(notify));
+        self.staged.start(&self.placer.replacing(cx), signal);
         self.placer.tally.publishing = self.placer.tally.staged.len();
         true
     }

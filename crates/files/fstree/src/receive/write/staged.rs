@@ -1,10 +1,12 @@
 //! The small files and links that do not have their final names yet. The job's thread fills one
 //! [`Batch`] while another thread flushes the previous one and renames its entries.
 use std::collections::HashSet;
+use std::convert::Infallible;
 use std::fmt::Debug;
 use std::mem::{replace, take};
 use std::sync::Arc;
 
+use crossbeam_channel::Sender;
 use dwcp_abi::wire::{Entry, FLAG_ONLY_ENTRY, checksum};
 use dwcp_sys::limits;
 use nix::errno::Errno;
@@ -160,6 +162,11 @@ impl Staged {
         self.filling.usage.files == 0
     }
 
+    /// The size of the content in the batch that is being filled.
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.filling.usage.bytes
+    }
+
     /// Whether the batch must be published before it gets another entry. Descriptors are limited, and a pack of patches
     /// can produce many times its own size.
     pub(crate) fn is_full(&self) -> bool {
@@ -178,12 +185,12 @@ impl Staged {
             || descriptors * factor >= limits::descriptors(DESCRIPTORS_MAX).max(DESCRIPTORS_MIN)
     }
 
-    /// Runs the current batch on another thread, which calls `notify` when it is done. The previous batch must have
+    /// Runs the current batch on another thread, which drops `signal` when it is done. The previous batch must have
     /// been concluded.
-    pub(crate) fn start(&mut self, replacing: &RenameContext<'_>, notify: Box<dyn FnOnce() + Send>) {
+    pub(crate) fn start(&mut self, replacing: &RenameContext<'_>, signal: Sender<Infallible>) {
         assert!(self.running.is_none(), "batches are published in order");
         let publication =
-            Publication { batch: take(&mut self.filling), names: plain_renames(replacing).cloned(), notify };
+            Publication { batch: take(&mut self.filling), names: plain_renames(replacing).cloned(), signal };
         self.publisher = self.publisher.take().or_else(|| Publisher::spawn().ok());
         let finished = if let Some(publisher) = &self.publisher {
             publisher.start(publication);
