@@ -52,6 +52,7 @@ impl Replica for RunningReplica {
             SubmitError::NoQuorum { needed, voters, missing, .. } => Some(format!(
                 "the cluster has no quorum: {needed} of {voters} members must respond. Unreachable: {missing}"
             )),
+            SubmitError::Unwritable(reason) => Some(reason),
             SubmitError::Removed => Some(SubmitError::Removed.to_string()),
             SubmitError::Timeout | SubmitError::Busy | SubmitError::TooLarge => None,
         }

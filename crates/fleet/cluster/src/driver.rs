@@ -115,6 +115,8 @@ struct Incarnation {
     schedule: ProbeSchedule,
     /// Whether a write has succeeded since the replica started, which shows that the disk works.
     has_written: bool,
+    /// When the reserve for a full disk was last checked.
+    reserved_at: Instant,
     /// Whether the cluster-wide settings may have changed since they were last published.
     settings_changed: bool,
     /// Whether the roster or the records may have changed since they were last published.
@@ -186,6 +188,7 @@ impl Driver {
     /// Runs one incarnation of the replica.
     fn run_replica(&mut self, start: Instant, sessions: &mut PendingCommands) -> Result<(), StoreError> {
         let Some((store, identity)) = Store::open(&self.file)? else { return Ok(()) };
+        store.reserve();
         let records = store.records()?;
         let history = History::new(store.signed_roots()?);
         self.publications.send_modify(|publications| publications.history = history);
@@ -211,6 +214,7 @@ impl Driver {
             probe: None,
             schedule: ProbeSchedule::new(ReplicaId(identity.replica)),
             has_written: false,
+            reserved_at: Instant::now(),
             settings_changed: true,
             views_changed: true,
             is_caught_up: false,
@@ -293,6 +297,10 @@ impl Driver {
             if !changes.is_empty() {
                 incarnation.store.commit(&changes)?;
                 incarnation.has_written = true;
+                if incarnation.reserved_at.elapsed() >= RESERVE_INTERVAL {
+                    incarnation.reserved_at = Instant::now();
+                    incarnation.store.reserve();
+                }
             }
             for output in rest {
                 self.perform(incarnation, output, start)?;
@@ -605,6 +613,7 @@ fn time(start: Instant) -> Time {
     u64::try_from(start.elapsed().as_nanos()).unwrap_or(Time::MAX).saturating_add(1)
 }
 
+const RESERVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The most requests per loop iteration, and therefore per flush.
 const REQUESTS_MAX: usize = 512;
 const PUBLICATION_PAUSE_FACTOR: u32 = 9;

@@ -120,6 +120,9 @@ pub enum SubmitError {
         /// The names of the other members.
         missing: String,
     },
+    /// This voter cannot write its records, for this reason.
+    #[error("{0}")]
+    Unwritable(String),
     /// This node is no longer a member.
     #[error("this node was removed from the cluster; run `dwcp cluster leave`, then join again")]
     Removed,

@@ -47,6 +47,7 @@ mod probe_schedule;
 mod proposals;
 mod record_write;
 mod records;
+mod reserve;
 mod restore;
 mod restriction;
 mod role;

@@ -283,6 +283,13 @@ impl Store {
             .map_err(|error: rusqlite::Error| StoreError::Unusable { file, reason: error.to_string() })
     }
 
+    /// Reserves space for a full disk, as far as that is possible. The records do not depend on it.
+    pub(crate) fn reserve(&self) {
+        if let Err(error) = crate::reserve::maintain(&self.connection, &self.file) {
+            tracing::debug!(component = "acp", %error, "cannot reserve space for the cluster's records");
+        }
+    }
+
     fn unusable<T>(
         &self,
         work: impl FnOnce(&Connection) -> Result<T, rusqlite::Error>,

@@ -198,6 +198,7 @@ impl LocalMember {
                 SubmitError::NoQuorum { needed, voters, missing, .. } => format!(
                     "the cluster has no quorum: {needed} of {voters} members must respond. Unreachable: {missing}"
                 ),
+                SubmitError::Unwritable(reason) => reason,
                 SubmitError::Removed => return Err(WriteError::NoQuorum(SubmitError::Removed.to_string())),
                 SubmitError::Timeout | SubmitError::Busy | SubmitError::TooLarge => {
                     "this member has not caught up with the cluster yet; retry later".to_owned()

@@ -135,7 +135,7 @@ impl LocalMember {
             }
             Ok(CommandResponse::Value(None)) => ForwardedResponse::Absent(0),
             Ok(CommandResponse::Repeated) => ForwardedResponse::Repeated(0),
-            Err(SubmitError::Busy) => ForwardedResponse::Busy(0),
+            Err(SubmitError::Busy | SubmitError::Unwritable(_)) => ForwardedResponse::Busy(0),
             Err(SubmitError::TooLarge) => ForwardedResponse::Rejected(b"the command is too large"),
             Err(SubmitError::Timeout | SubmitError::NoQuorum { .. } | SubmitError::Removed) => {
                 ForwardedResponse::Undecided(0)

@@ -416,6 +416,12 @@ impl LocalMember {
         }
         let Some(epoch_config) = self.view().epoch_config else { return SubmitError::Timeout };
         let Some(voters) = epoch_config.voters() else { return SubmitError::Timeout };
+        // A voter submits through its own replica, which stops at each failed write.
+        if voters.contains(self.me)
+            && let Some(error) = self.view().error
+        {
+            return SubmitError::Unwritable(error);
+        }
         let reached = self.reached();
         let is_reachable = |member: &&Member| member.replica == self.me || reached.contains(&member.replica);
         let voting = epoch_config.members.iter().filter(|member| voters.contains(member.replica));
