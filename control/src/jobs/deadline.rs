@@ -160,8 +160,8 @@ impl JobRecord {
         let decided = |state| Outlook { state, is_size_known: true, earliest_ms: None, reason: None };
         let outlook = match self.state {
             _ if self.finished_ms.unwrap_or(now_ms) > at_ms => decided(DeadlineState::Missed),
-            TransferState::Done | TransferState::Partial => decided(DeadlineState::Met),
-            TransferState::Failed => decided(DeadlineState::Missed),
+            TransferState::Done => decided(DeadlineState::Met),
+            TransferState::Partial | TransferState::Failed => decided(DeadlineState::Missed),
             TransferState::Cancelled => decided(DeadlineState::Cancelled),
             TransferState::Queued
             | TransferState::Connecting

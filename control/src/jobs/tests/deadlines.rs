@@ -37,6 +37,7 @@ fn a_promise_is_stored_and_scored_when_the_job_ends() {
     for (took_s, end, state, counts) in [
         (9, TransferState::Done, DeadlineState::Met, kept),
         (11, TransferState::Done, DeadlineState::Missed, broken),
+        (9, TransferState::Partial, DeadlineState::Missed, broken),
         (9, TransferState::Failed, DeadlineState::Missed, broken),
         (9, TransferState::Cancelled, DeadlineState::Cancelled, DeadlineCounts::default()),
     ] {
