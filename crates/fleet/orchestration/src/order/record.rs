@@ -446,6 +446,18 @@ impl End {
         self.outcome == Outcome::Done || self.report.has_hook_failed
     }
 
+    /// Whether the part had finished, and its receiver has since found all of the data gone.
+    pub fn is_loss(&self) -> bool {
+        self.outcome == Outcome::Failed && self.error.as_ref().is_some_and(|error| error.starts_with(LOSS))
+    }
+
+    /// This end of a part in the order `id`, after such a loss. Its cause is only text, which every version shows.
+    #[must_use]
+    pub fn lost(self, id: OrderId) -> Self {
+        let error = format!("{LOSS}; mount its disk, or run `dwcp orders retry {id}` to send the data again");
+        Self { outcome: Outcome::Failed, error: Some(error), ..self }.with_kind("not_found")
+    }
+
     /// Adds the name of the kind of its failure.
     #[must_use]
     pub fn with_kind(mut self, kind: &str) -> Self {
@@ -509,6 +521,7 @@ pub(crate) fn is_digest(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
+const LOSS: &str = "its data is gone";
 const NAME_BYTES_MAX: usize = 255;
 const ERROR_BYTES_MAX: usize = 400;
 /// The maximum length of an order's options in JSON. Every member stores them.

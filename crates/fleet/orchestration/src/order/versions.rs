@@ -88,7 +88,10 @@ pub fn retryable_receivers(ledger: &Ledger, known: &Ledgers) -> Vec<String> {
         let is_superseded = |later: &&Ledger| {
             // The data of a retry whose hook has failed is not newer than that of another retry.
             let has_failed = later.ends.get(*name).is_some_and(|end| end.outcome != Outcome::Done);
-            has_or_gets(later, name) && !(has_failed && later.order.from == ledger.order.from)
+            // What a later order has written before a loss is gone too.
+            let loss = ledger.ends.get(*name).filter(|end| end.is_loss());
+            let is_lost = loss.zip(later.ends.get(*name)).is_some_and(|(loss, end)| end.at_ms < loss.at_ms);
+            has_or_gets(later, name) && !is_lost && !(has_failed && later.order.from == ledger.order.from)
         };
         // Such a receiver only needs to run its hook again.
         let has_switched = ledger.order.is_atomic() && ledger.ends.get(*name).is_some_and(End::has_arrived);

@@ -41,7 +41,7 @@ impl Candidate {
     /// An admitted site gives its place up if it becomes unavailable before it begins to switch.
     fn takes_place(&self, site: &Evidence<'_>) -> bool {
         match site.trial {
-            Trial::Succeeded | Trial::Failed => true,
+            Trial::Succeeded | Trial::Withdrawn | Trial::Failed => true,
             Trial::Skipped => false,
             Trial::Pending if site.has_begun || site.is_canary || site.presence == Presence::Lost => true,
             Trial::Pending => site.is_coming() && self.admits(site.name, false),

@@ -180,6 +180,35 @@ impl Catalog {
         catalog
     }
 
+    /// As [`Self::read`], for the records and orders of one path. The earlier orders are those that this state knows.
+    pub(super) fn read_at(
+        &self,
+        path: &str,
+        stored: Stored,
+        recorded: Ledgers,
+        membership: &impl Membership,
+        now_ms: u64,
+    ) -> Self {
+        let archive =
+            self.orders_at(path, 0).map(|ledger| (ledger.id, Arc::clone(&self.known[&ledger.id]))).collect();
+        Self { lost: self.lost.clone(), ..self.read(stored, recorded, &archive, membership, now_ms) }
+    }
+
+    /// The highest ID of an order that this state mentions.
+    pub(super) fn last_order(&self) -> OrderId {
+        let of_records = self.groups.iter().map(|group| &group.record.last_order);
+        let of_reports =
+            self.paths.values().flat_map(|place| place.reports.values()).map(|trees| &trees.last_order);
+        self.known
+            .keys()
+            .chain(self.recorded.keys())
+            .chain(of_records)
+            .chain(of_reports)
+            .copied()
+            .max()
+            .unwrap_or(0)
+    }
+
     /// The state with ends that are not recorded yet. `complete` adds them to a ledger.
     #[must_use]
     pub fn with_ends(&self, complete: impl Fn(&Ledger) -> Ledger, now_ms: u64) -> Self {
@@ -347,6 +376,13 @@ impl Catalog {
                 with_ends(Trees { path: path.to_owned(), ..Trees::default() }, site, self.orders_at(path, 0))
             }
         }
+    }
+
+    /// The local edits that a site has reported for the tree that it runs.
+    pub fn local_edits(&self, path: &str, site: &str) -> Option<&str> {
+        let id = self.trees(path, site).runs?.order;
+        let difference = self.order(id)?.ends.get(site)?.report.difference.as_ref()?;
+        (difference.order == Some(id)).then_some(&difference.text)
     }
 
     /// Adds a site's ends that are newer than its report. Only orders in force count, because the others keep the results of

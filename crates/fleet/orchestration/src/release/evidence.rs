@@ -10,7 +10,7 @@ use crate::order::{End, Ledger, OrderId, Role};
 pub struct Evidence<'a> {
     /// The member's name.
     pub name: &'a str,
-    /// Whether the candidate is meant for it at present. A failure counts even if it is not.
+    /// Whether the candidate is meant for it at present, or it has kept its place. A failure counts in any case.
     pub is_in_group: bool,
     /// Whether the selector of the canaries matches it.
     pub is_canary: bool,
@@ -37,6 +37,9 @@ pub enum Trial {
     Pending,
     /// It could not get the release, or no longer has it.
     Skipped,
+    /// It had a place in a wave, and an operator has given it another release. It proves nothing, but it keeps that place,
+    /// because the candidate may be the reason.
+    Withdrawn,
     /// Its hook has failed.
     Failed,
     /// It runs the release, and its hook has succeeded.
@@ -90,14 +93,18 @@ impl<'a> Evidence<'a> {
         match self.trial {
             Trial::Succeeded => !self.is_healthy(),
             Trial::Pending => self.presence == Presence::Lost,
-            Trial::Skipped | Trial::Failed => false,
+            Trial::Skipped | Trial::Withdrawn | Trial::Failed => false,
         }
     }
 }
 
 impl Catalog {
     /// The evidence for a group's candidate: that of its sites, and of those that have left the group with it.
-    pub fn evidence<'a>(&'a self, group: &Group, presence: impl Fn(&str) -> Presence) -> Vec<Evidence<'a>> {
+    pub fn evidence<'a>(
+        &'a self,
+        group: &'a Group,
+        presence: impl Fn(&str) -> Presence,
+    ) -> Vec<Evidence<'a>> {
         let record = &group.record;
         let Some(candidate) = &record.candidate else { return Vec::new() };
         let Some(ledger) = self.carrier(group, &candidate.release) else { return Vec::new() };
@@ -107,11 +114,25 @@ impl Catalog {
                 || trees.rejected.contains(&ledger.id)
                 || trees.switching == Some(ledger.id)
         });
-        let names: BTreeSet<&String> =
-            ledger.order.receivers.iter().chain(departed.map(|(name, _)| name)).collect();
+        let has_place = |name: &&String| {
+            group.canaries.contains(*name) || candidate.admitted.as_ref().is_some_and(|it| it.contains(name))
+        };
+        let withdrawn: BTreeSet<&String> = group
+            .sites
+            .iter()
+            .filter(has_place)
+            .filter(|name| self.is_taken(group, &candidate.release, name))
+            .collect();
+        let names: BTreeSet<&String> = ledger
+            .order
+            .receivers
+            .iter()
+            .chain(departed.map(|(name, _)| name))
+            .chain(withdrawn.iter().copied())
+            .collect();
         let describe = |name: &'a String| {
             let report = self.report(&record.path, name);
-            let is_in_group = ledger.role(name) == Some(Role::Receiver);
+            let is_in_group = ledger.role(name) == Some(Role::Receiver) || withdrawn.contains(name);
             let trial = match (ledger.ends.get(name), report) {
                 // The site has gone on to the release of another group.
                 (Some(end), Some(trees))
@@ -119,13 +140,19 @@ impl Catalog {
                         && !trees.has_tried(ledger.id)
                         && trees.last_order >= ledger.id =>
                 {
-                    Trial::Skipped
+                    if end.has_arrived() {
+                        Trial::Withdrawn
+                    } else {
+                        Trial::Skipped
+                    }
                 }
                 (Some(end), _) => Trial::of(ledger.id, end),
                 // A site deletes its end if it leaves the group or tries again, but its report stays.
                 (None, Some(trees)) if trees.rejected.contains(&ledger.id) => Trial::Failed,
                 (None, _) => Trial::Pending,
             };
+            let trial =
+                if trial != Trial::Failed && withdrawn.contains(name) { Trial::Withdrawn } else { trial };
             let is_canary = group.canaries.contains(name);
             // A site may announce its switch just after it has lost its place. It then sees that, and does not switch.
             let has_announced =

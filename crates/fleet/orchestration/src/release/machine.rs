@@ -14,6 +14,8 @@ use crate::order::{Ledger, OrderId};
 pub enum Event<'a> {
     /// Another release is about to be submitted, so the candidate must give way.
     Supersede,
+    /// A rollback of another group's release is about to be submitted for these sites, and must take them from that group.
+    Restart,
     /// An order for this destination was recorded. A rollback is stable at once, and any other release is the candidate.
     Submitted(&'a Ledger),
     /// An order's sites may have reported its tree.
@@ -82,6 +84,7 @@ impl Record {
     pub fn apply(&mut self, event: Event<'_>, now_ms: u64) -> Result<(), Refusal> {
         match event {
             Event::Supersede => self.supersede(),
+            Event::Restart => self.restart(),
             Event::Submitted(ledger) => self.submit(ledger),
             Event::Delivered(ledger) => self.note_tree(ledger),
             Event::Cancelled(id) => self.cancel(id),
@@ -177,6 +180,14 @@ impl Record {
             self.make_stable();
         } else if let Some(candidate) = self.take_candidate() {
             self.retire(candidate.release, Fate::Replaced);
+        }
+    }
+
+    /// A rollback inherits the precedence of the stable release. Without one, it has its own, which is the highest.
+    fn restart(&mut self) {
+        self.supersede();
+        if let Some(stable) = self.stable.take() {
+            self.retire(stable, Fate::Superseded);
         }
     }
 

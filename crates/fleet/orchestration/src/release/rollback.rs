@@ -1,12 +1,14 @@
 //! Chooses the target of a rollback. A rollback is a standing order that delivers an earlier release again, with that
 //! release's manifest.
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::{Catalog, Group, Origin};
 use super::record::{Fate, Record, Release};
 use super::selector::{canonical, includes};
-use crate::order::{Kind, Ledger, Order, OrderId, Restored, Role, Rollback, Terms};
+use crate::order::{
+    Kind, Ledger, Options, Order, OrderId, Progress, Restored, Reverted, Role, Rollback, Terms,
+};
 
 /// The shortest start of a digest that identifies a release.
 pub const DIGEST_DIGITS_MIN: usize = 8;
@@ -154,6 +156,51 @@ impl Catalog {
             }),
             terms: Terms { priority: terms.priority, ..Terms::default() },
             ..sent.clone()
+        })
+    }
+
+    /// The order that has each site exchange the release of `current` for the last tree that has worked there, unless no site
+    /// has that release. It needs no manifest, so it also returns to a tree that version 0.3.0 or no release has delivered.
+    /// `progress` has the sites' gossip about `current`.
+    pub fn revert_order(&self, current: &Ledger, progress: &BTreeMap<String, Progress>) -> Option<Order> {
+        let Ledger { id, ref order, .. } = *current;
+        let path = current.release_path()?;
+        // A site whose hook is still running has no end yet. Without a gate, a site that is ready is about to switch.
+        let has_gate = order.ready_percent() > 0
+            || !order.waves().steps.is_empty()
+            || order.window().start_ms.is_some()
+            || self.release(id).is_some_and(|(group, _)| group.record.are_waves_held());
+        let is_switching = |name: &String| {
+            let is_recorded = self.report(&path, name).is_some_and(|trees| trees.switching == Some(id));
+            is_recorded || progress.get(name).is_some_and(|it| it.is_switching || it.is_ready && !has_gate)
+        };
+        // A site that follows another group's release returns to that by itself.
+        let has_stable = |name: &&String| {
+            self.is_given_up(id)
+                && !self.is_older(&path, name)
+                && self
+                    .offers(&path, name)
+                    .iter()
+                    .any(|it| it.candidate.is_none() && it.carrier.is_some_and(Ledger::keeps_parts))
+        };
+        let switched =
+            order.receivers.iter().filter(|name| current.has_arrived_at(name) || is_switching(name));
+        let has_returned =
+            |name: &&String| current.ends.get(*name).is_some_and(|end| end.report.has_returned);
+        let receivers: Vec<String> =
+            switched.filter(|name| !has_returned(name) && !has_stable(name)).cloned().collect();
+        if receivers.is_empty() {
+            return None;
+        }
+        let kind = Kind::Revert(Reverted { id, key: current.swarm_key() });
+        Some(Order {
+            kind,
+            receivers,
+            options: Options::default(),
+            bytes: 0,
+            entries: 0,
+            terms: Terms::default(),
+            ..order.clone()
         })
     }
 

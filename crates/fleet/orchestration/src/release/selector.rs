@@ -20,7 +20,8 @@ pub(super) fn includes(wider: &str, narrower: &str) -> Option<bool> {
     terms.any(|(key, _)| !keys.insert(key)).then_some(false)
 }
 
-pub(super) fn lists_names(selector: &str) -> bool {
+/// Whether a selector names its members.
+pub fn lists_names(selector: &str) -> bool {
     selector != "all" && !selector.contains('=')
 }
 

@@ -62,6 +62,9 @@ impl Catalog {
         let taken_over = self.active_at(&empty.path).filter(is_rightful).find(is_undone);
         let base = own.filter(is_undone).or(taken_over).or(own);
         let mut record = base.map_or(empty.clone(), |group| group.record.clone());
+        if record.releases().all(|release| release.id != undone) {
+            record.note(Event::Restart, now_ms);
+        }
         // The numbers of another member's record are not trusted, and the new order must follow `last_order`.
         if taken_over.is_some() {
             record.last_order = own.map_or(0, |group| group.record.last_order).max(undone);

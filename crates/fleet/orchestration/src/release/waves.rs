@@ -76,11 +76,7 @@ impl Candidate {
         if !self.fill_wave(step, tick.sites, now_ms) {
             return;
         }
-        let is_observed = |site: &&Evidence<'_>| {
-            site.is_in_group
-                && (site.is_healthy() || (site.is_coming() && self.admits(site.name, site.is_canary)))
-        };
-        let admitted: Vec<&Evidence<'_>> = tick.sites.iter().filter(is_observed).collect();
+        let admitted: Vec<&Evidence<'_>> = tick.sites.iter().filter(|site| self.observes(site)).collect();
         // A wave in which no hook has succeeded proves nothing.
         if admitted.is_empty() && !self.is_waived {
             return self.halt_if_all_failed(tick.sites, now_ms);
@@ -109,6 +105,20 @@ impl Candidate {
             // A site has restarted unnoticed, or the clock was set forward.
             self.pause = Some(Pause { since_ms: now_ms.saturating_sub(tick.confirmed_ms), sites });
         }
+    }
+
+    /// Whether the result of the current wave depends on a site.
+    fn observes(&self, site: &Evidence<'_>) -> bool {
+        site.is_in_group
+            && (site.is_healthy() || (site.is_coming() && self.admits(site.name, site.is_canary)))
+    }
+
+    /// Whether the wave waits for an operator, because its sites have been given other releases.
+    pub fn is_deserted(&self, sites: &[Evidence<'_>]) -> bool {
+        let has_withdrawn = sites.iter().any(|site| site.trial == Trial::Withdrawn);
+        let is_waiting =
+            self.step().is_some_and(|step| step.percent < 100) && !self.is_waived && !self.is_stopped();
+        has_withdrawn && is_waiting && !sites.iter().any(|site| self.observes(site))
     }
 
     /// Whether the wave has switched without running any hook, although the sites of the later waves have hooks.
