@@ -125,6 +125,7 @@ fn adaptive_policy_switches_the_protocol() {
 #[test]
 fn member_with_a_full_disk_stops_until_space_is_freed() {
     let mut nodes: Vec<Node> = (1..=3).map(Node::new).collect();
+    // This disk is too small for a reserve.
     let Some(last) = Node::behind(4, "mount -t tmpfs -o size=16m none \"$state\"") else { return };
     nodes.push(last);
     unite(&nodes);

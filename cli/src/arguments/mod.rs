@@ -51,8 +51,8 @@ pub(crate) use orders::{
 pub(crate) use peers::{AcceptedInvitation, Exports, NewExport, NewInvitation, NewPeer, Peers, Ping, Tunnel};
 pub(crate) use placement::{ChangeDataset, Datasets, Evacuate, Rebalance, Store};
 pub(crate) use releases::{
-    CreateRelease, ReleaseGroup, ReleaseHold, ReleaseSites, ReleaseTarget, Releases, ReleasesCommand,
-    ReleasesList, RollBack,
+    Confirmation, CreateRelease, ReleaseGroup, ReleaseHold, ReleaseSites, ReleaseTarget, Releases,
+    ReleasesCommand, ReleasesList, RollBack,
 };
 pub(crate) use rollout::{Rollout, RolloutStart};
 pub(crate) use service::{Grant, ReloadService, Upgrade};

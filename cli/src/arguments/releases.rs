@@ -26,7 +26,7 @@ pub(crate) struct ReleasesList {
     /// List every site, not only the first 20 that differ
     #[arg(long)]
     pub(crate) all: bool,
-    /// Exit with 6 if a site differs, a release is halted, or one has failed and none is stable
+    /// Exit with 6 if a site differs, a release is halted, one has failed and none is stable, or the next one would be held
     #[arg(long)]
     pub(crate) check: bool,
 }
@@ -45,6 +45,8 @@ pub(crate) enum ReleasesCommand {
         /// Admit all remaining sites at once
         #[arg(long)]
         full: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Give the candidate up, and return its sites to the stable release
     Abort {
@@ -52,6 +54,8 @@ pub(crate) enum ReleasesCommand {
         target: ReleaseTarget,
         #[command(flatten)]
         submission: Submission,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Keep some sites on their present trees, or stop the candidate's waves
     Hold(ReleaseHold),
@@ -68,11 +72,23 @@ pub(crate) enum ReleasesCommand {
         /// Stop waiting for the sites to load after this time, and exit with 10; they continue
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         max_wait: Option<Duration>,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Run the export's hook again, without moving data
-    RerunHook(ReleaseSites),
+    RerunHook {
+        #[command(flatten)]
+        sites: ReleaseSites,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
     /// End the releases and the holds at a destination
-    Remove(ReleaseGroup),
+    Remove {
+        #[command(flatten)]
+        destination: ReleaseGroup,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
 }
 
 /// Arguments of `releases create`.
@@ -121,6 +137,8 @@ pub(crate) struct ReleaseHold {
     /// Names such as lyon,tokyo, or terms such as region=eu [default: the candidate's waves instead]
     #[arg(long, value_name = "SELECTOR")]
     pub(crate) sites: Option<String>,
+    #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
 }
 
 /// Arguments of `releases rollback`.
@@ -135,6 +153,19 @@ pub(crate) struct RollBack {
     pub(crate) to: Option<String>,
     #[command(flatten)]
     pub(crate) submission: Submission,
+    #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
+}
+
+/// The preview of an action, and its confirmation.
+#[derive(Debug, Args)]
+pub(crate) struct Confirmation {
+    /// Change nothing; show which sites would change, and which holds would remain
+    #[arg(short = 'n', long)]
+    pub(crate) dry_run: bool,
+    /// Refuse the action unless its effect is still the one for which --dry-run has printed this TOKEN
+    #[arg(long, value_name = "TOKEN", conflicts_with = "dry_run")]
+    pub(crate) if_effect: Option<String>,
 }
 
 /// The sites that a command asks.

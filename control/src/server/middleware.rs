@@ -293,6 +293,7 @@ fn timeout_of(path: &str) -> Duration {
         paths::RELEASES_CHANGE,
         paths::RELEASES_ROLLBACK,
         paths::RELEASES_REPAIR,
+        paths::RELEASES_PREVIEW,
         paths::TRANSFER_QUOTE,
         paths::TRANSFER_LISTS,
         paths::VALIDATION,

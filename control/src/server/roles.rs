@@ -138,6 +138,7 @@ const ROUTES: &[(&str, &str, Access)] = &[
     ("POST", paths::PING_PATTERN, OPERATE),
     ("POST", paths::RELEASES, OPERATE),
     ("POST", paths::RELEASES_CHANGE, OPERATE),
+    ("POST", paths::RELEASES_PREVIEW, OPERATE),
     ("POST", paths::RELEASES_REPAIR, OPERATE),
     ("POST", paths::RELEASES_ROLLBACK, OPERATE),
     ("POST", paths::TRANSFERS, OPERATE),

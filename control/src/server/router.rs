@@ -101,6 +101,7 @@ pub(super) fn documented() -> OpenApiRouter<App> {
         .routes(routes!(fleet::routes::releases::change))
         .routes(routes!(fleet::routes::releases::rollback))
         .routes(routes!(fleet::routes::releases::repair))
+        .routes(routes!(fleet::routes::releases::preview))
         .routes(routes!(fleet::routes::deadlines::quote))
         .routes(routes!(fleet::routes::deadlines::explain))
         .routes(routes!(fleet::routes::placement::list, fleet::routes::placement::store))

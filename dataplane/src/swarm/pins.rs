@@ -151,6 +151,10 @@ fn verify_watched(watched: Option<&WatchedSources>, root: &JobRoot) -> Result<()
 }
 
 fn unverifiable(root: &JobRoot, error: &io::Error) -> Refusal {
+    // A site that knows of its full disk can still return to a release that it has kept.
+    if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+        return Refusal::new(ErrorCode::NoSpace, format!("the state directory is full: {error}"));
+    }
     wait_for(&root.name, format_args!("its identity cannot be verified: {error}"))
 }
 

@@ -289,6 +289,9 @@ impl From<OrderError> for ApiError {
             OrderError::NotMember(_) | OrderError::Unsupported(_) => conflict(Problem::REFUSED, "Refused"),
             OrderError::Deadline(..) => conflict(Problem::DEADLINE, "Deadline refused"),
             OrderError::Conflict(_) => conflict(Problem::CONFLICT, "Conflict"),
+            OrderError::EffectChanged(effect) => {
+                conflict(Problem::EFFECT_CHANGED, "Effect changed").with_errors(effect.lines())
+            }
             OrderError::Finished(_) => conflict(Problem::FINISHED, "Finished"),
             OrderError::Unavailable(_) => Self::refused(detail),
             OrderError::InDoubt(_) => {

@@ -1,4 +1,4 @@
-//! Routes to list releases, submit one, change one, roll one back, and repair sites.
+//! Routes to list releases, submit one, change one, roll one back, repair sites, and preview those actions.
 use std::sync::Arc;
 
 use axum::Extension;
@@ -7,8 +7,8 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{
-    Order, Problem, ReleaseChange, ReleaseChanged, ReleaseList, ReleaseRequest, RepairRequest, RepairResult,
-    RollbackRequest, paths,
+    Order, Problem, ReleaseChange, ReleaseChanged, ReleaseCommand, ReleaseEffect, ReleaseList,
+    ReleaseRequest, RepairRequest, RepairResult, RollbackRequest, paths,
 };
 use dwcp_member::fleet::{commands, orders, releases};
 
@@ -68,9 +68,14 @@ pub(crate) async fn change(
     let operator = operator(&fleet, &caller);
     let asked = serde_json::to_string(&request).unwrap_or_default();
     let result = fleet.core.run(async move |core| releases::change(core, &request, &operator).await).await?;
-    let detail = format!("{asked}: {}", result.summary);
+    let detail = format!("{asked}: {}", result.effect.summary);
     let order = fleet.core.query(move |core| orders::status(core, result.order?)).await;
-    let document = ReleaseChanged { schema: ReleaseChanged::SCHEMA, summary: result.summary, order };
+    let document = ReleaseChanged {
+        schema: ReleaseChanged::SCHEMA,
+        summary: result.effect.summary.clone(),
+        order,
+        effect: Some(result.effect),
+    };
     Ok(changed(json(StatusCode::OK, &document), detail))
 }
 
@@ -103,12 +108,35 @@ pub(crate) async fn rollback(
         (status = 503, body = Problem)))]
 pub(crate) async fn repair(
     State(fleet): State<Arc<Fleet>>,
+    Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: RepairRequest = read_json(&headers, body, "a repair").await?;
     let detail = serde_json::to_string(&request).unwrap_or_default();
-    let sites = fleet.core.run(async move |core| releases::repair(core, &request).await).await?;
+    let operator = operator(&fleet, &caller);
+    let sites = fleet.core.run(async move |core| releases::repair(core, &request, &operator).await).await?;
     let response = json(StatusCode::OK, &RepairResult { schema: RepairResult::SCHEMA, sites });
     Ok(changed(response, detail))
+}
+
+/// Returns the effect that a change, a rollback or a repair would have now, or the problem with which it would be refused.
+/// For a repair, the sites read their files first. Pass the effect's `token` as the action's `if_effect`: if the effect has
+/// changed by then, the action is refused with the problem `urn:dwcp:problem:effect-changed`.
+#[utoipa::path(post, path = paths::RELEASES_PREVIEW, tag = "orders", operation_id = "preview_release_action",
+    request_body = ReleaseCommand,
+    responses((status = 200, body = ReleaseEffect), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
+        (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(crate) async fn preview(
+    State(fleet): State<Arc<Fleet>>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let command: ReleaseCommand = read_json(&headers, body, "an action on a release").await?;
+    let operator = operator(&fleet, &caller);
+    let detail = format!("preview of {}", serde_json::to_string(&command).unwrap_or_default());
+    let effect = fleet.core.run(async move |core| releases::preview(core, &command, &operator).await).await?;
+    Ok(changed(json(StatusCode::OK, &effect), detail))
 }

@@ -123,6 +123,7 @@ pub use fleet::deadlines::{
     ExplainedParticipant, LinkCapacity, OrderDeletions, OrderEta, OrderExplanation, OrderOutlook, OrderQuote,
     PromiseState, QuoteVerdict,
 };
+pub use fleet::effects::{ReleaseChangeTime, ReleaseCommand, ReleaseEffect, ReleaseSiteChange, ReleaseWork};
 pub use fleet::orders::{
     OnMiss, Order, OrderAction, OrderChange, OrderList, OrderPart, OrderPartState, OrderPurpose, OrderQuery,
     OrderRequest, OrderState, SafeguardedOrderRequest,

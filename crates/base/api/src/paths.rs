@@ -221,6 +221,8 @@ pub const RELEASES_CHANGE: &str = "/api/v1/dwcp/releases/change";
 pub const RELEASES_ROLLBACK: &str = "/api/v1/dwcp/releases/rollback";
 /// Let sites verify or repair their release, or run their hook again (POST).
 pub const RELEASES_REPAIR: &str = "/api/v1/dwcp/releases/repair";
+/// `POST`: the effect of an action on a release, without running it.
+pub const RELEASES_PREVIEW: &str = "/api/v1/dwcp/releases/preview";
 
 /// Tunnels: list (GET), add (POST), remove (DELETE).
 pub const TUNNELS: &str = "/api/v1/dwcp/tunnels";
@@ -331,6 +333,7 @@ const NEWER: &[&str] = &[
     RELEASES_CHANGE,
     RELEASES_ROLLBACK,
     RELEASES_REPAIR,
+    RELEASES_PREVIEW,
     ROLLOUT,
     ROLLOUT_START,
     ROLLOUT_PAUSE,

@@ -79,6 +79,8 @@ impl Problem {
     pub const CONFIGURATION: &str = "urn:dwcp:problem:configuration";
     /// `type`: the object was changed concurrently, or the same key was used for a different request.
     pub const CONFLICT: &str = "urn:dwcp:problem:conflict";
+    /// The effect of an action differs from the confirmed one; `errors` has the lines of the new effect.
+    pub const EFFECT_CHANGED: &str = "urn:dwcp:problem:effect-changed";
     /// No seed of a bootstrap is reachable.
     pub const NO_SEED: &str = "urn:dwcp:problem:no-seed";
     /// `type`: the node is not accepting work (draining, disabled, or too many transfers).

@@ -2,8 +2,8 @@
 use std::rc::Rc;
 
 use dwcp_api::{
-    OrderAction, OrderChange, ReleaseAction, ReleaseChange, ReleaseOptions, ReleaseRequest, RepairAction,
-    RepairRequest, RollbackRequest,
+    OrderAction, OrderChange, ReleaseAction, ReleaseChange, ReleaseCommand, ReleaseEffect, ReleaseOptions,
+    ReleaseRequest, RepairAction, RepairRequest, RollbackRequest,
 };
 use dwcp_member::fleet::commands;
 use dwcp_member::fleet::orders::OrderError;
@@ -71,9 +71,33 @@ impl Command {
         Some(Self::Change(request))
     }
 
+    /// The effect that it would have. Only a change, a rollback and a repair have a preview.
+    pub async fn preview(self, fleet: &Rc<Fleet>) -> Result<ReleaseEffect, OrderError> {
+        let command = match self {
+            Self::Change(request) => ReleaseCommand::Change(request),
+            Self::RollBack(request) => ReleaseCommand::Rollback(request),
+            Self::Repair(request) => ReleaseCommand::Repair(request),
+            Self::Create(..) | Self::Order(..) => panic!("{self:?} has no preview"),
+        };
+        releases::preview(fleet, &command, &operator()).await
+    }
+
+    /// The same request, on condition that it still has this effect.
+    #[must_use]
+    pub fn confirmed(mut self, effect: &ReleaseEffect) -> Self {
+        let token = Some(effect.token.clone());
+        match &mut self {
+            Self::Change(request) => request.if_effect = token,
+            Self::RollBack(request) => request.if_effect = token,
+            Self::Repair(request) => request.if_effect = token,
+            Self::Create(..) | Self::Order(..) => panic!("{self:?} has no preview"),
+        }
+        self
+    }
+
     /// Sends it through the functions that control's routes call. The result is its summary or its order's ID.
     pub async fn send(self, fleet: &Rc<Fleet>) -> Result<String, OrderError> {
-        let operator = releases::Operator { name: "operator".to_owned(), owner_key: None };
+        let operator = operator();
         match self {
             Self::Create(build, to, mut release) => {
                 release.name.get_or_insert(format!("v{build}"));
@@ -83,13 +107,19 @@ impl Command {
                 let request: ReleaseRequest = serde_json::from_value(request).expect("the request is valid");
                 Ok(commands::create_release(fleet, &request, None, &operator.name).await?.id.to_string())
             }
-            Self::Change(request) => Ok(releases::change(fleet, &request, &operator).await?.summary),
+            Self::Change(request) => Ok(releases::change(fleet, &request, &operator).await?.effect.summary),
             Self::RollBack(request) => Ok(releases::roll_back(fleet, &request, &operator).await?.to_string()),
-            Self::Repair(request) => Ok(format!("{} sites", releases::repair(fleet, &request).await?.len())),
+            Self::Repair(request) => {
+                Ok(format!("{} sites", releases::repair(fleet, &request, &operator).await?.len()))
+            }
             Self::Order(id, action) => {
                 let change = OrderChange { action: Some(action), ..OrderChange::default() };
                 Ok(commands::change_terms(fleet, id, &change, None).await?.to_string())
             }
         }
     }
+}
+
+fn operator() -> releases::Operator {
+    releases::Operator { name: "operator".to_owned(), owner_key: None }
 }

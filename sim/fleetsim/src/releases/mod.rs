@@ -4,6 +4,7 @@ mod commands;
 mod faults;
 mod operator;
 mod oracle;
+pub mod previews;
 mod recovery;
 
 use std::collections::BTreeMap;

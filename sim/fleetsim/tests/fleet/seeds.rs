@@ -1,7 +1,7 @@
 //! Seeded runs. `DWCP_FLEET_SEEDS` sets their number, and `DWCP_FIRST_SEED` the first. A single run prints its trace.
 use std::collections::BTreeMap;
 
-use dwcp_fleetsim::releases::{self, Report};
+use dwcp_fleetsim::releases::{self, Report, previews};
 
 /// Fails with the seeds of each violation, or if the runs lack one of the `situations`.
 fn check_seeds(run: fn(u64, bool) -> Report, situations: &[&str]) {
@@ -47,6 +47,16 @@ fn releases_keep_their_invariants() {
         "suggested commands",
     ];
     check_seeds(releases::run, &situations);
+}
+
+#[test]
+fn the_sites_that_change_are_those_of_the_preview() {
+    use dwcp_api::ReleaseState::{Advancing, Halted, Held, Stable};
+    let in_each_state =
+        |action| [Stable, Advancing, Held, Halted].map(|state| previews::situation(action, state));
+    let drawn: Vec<String> = previews::ACTIONS.into_iter().flat_map(in_each_state).collect();
+    let situations = drawn.iter().map(String::as_str).chain(["named switches", "named repairs"]);
+    check_seeds(previews::run, &Vec::from_iter(situations));
 }
 
 /// In this run, a restart interrupts the hook of the first site, and the hooks of two others fail with a message.

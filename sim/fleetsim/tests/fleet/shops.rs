@@ -1,7 +1,7 @@
 //! A hub and its shops, for scripted scenarios.
 use std::sync::Arc;
 
-use dwcp_api::ReleaseDestination;
+use dwcp_api::{ReleaseDestination, ReleaseEffect};
 use dwcp_fleetsim::fleet::{Behaviour, Build, HUB, Layout, World};
 use dwcp_fleetsim::releases::{Command, PATH, shops};
 use dwcp_member::fleet::releases;
@@ -39,6 +39,12 @@ impl Shops {
         let result = self.send(Command::parse(&format!("dwcp {words}")).unwrap());
         self.0.run(SETTLE_S);
         result
+    }
+
+    /// The effect that `dwcp WORDS` would have.
+    pub(crate) fn preview(&mut self, words: &str) -> ReleaseEffect {
+        let command = Command::parse(&format!("dwcp {words}")).unwrap();
+        self.0.command(HUB, async |fleet| command.preview(fleet).await).unwrap().unwrap()
     }
 
     pub(crate) fn send(&mut self, command: Command) -> Result<String, String> {

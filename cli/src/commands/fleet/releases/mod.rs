@@ -1,5 +1,6 @@
 //! `dwcp releases`: lists the sites that differ from their release, rolls a release back, and verifies or repairs it.
 mod change;
+mod effect;
 mod text;
 
 use std::collections::BTreeMap;
@@ -7,12 +8,12 @@ use std::time::Duration;
 
 use dwcp_api::client::Client;
 use dwcp_api::{
-    ReleaseAction, ReleaseDestination, ReleaseList, ReleaseSite, ReleaseSiteState, ReleaseState,
-    RepairAction, RepairRequest, RepairResult, RollbackRequest,
+    ReleaseAction, ReleaseCommand, ReleaseDestination, ReleaseList, ReleaseSite, ReleaseSiteState,
+    ReleaseState, RepairAction, RepairRequest, RepairResult, RollbackRequest,
 };
 
 use super::orders::{self, OnAbsence};
-use crate::arguments::{ReleaseSites, Releases, ReleasesCommand, ReleasesList, RollBack};
+use crate::arguments::{Confirmation, ReleaseSites, Releases, ReleasesCommand, ReleasesList, RollBack};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
@@ -31,16 +32,26 @@ pub(crate) async fn run(context: &Context, arguments: Releases) -> Result<Code, 
     match command {
         ReleasesCommand::List(after) => list_subcommand(context, &arguments.list, after).await,
         ReleasesCommand::Create(arguments) => orders::create_release(context, &arguments).await,
-        ReleasesCommand::Promote { target, full } => change::promote(context, target, full).await,
-        ReleasesCommand::Abort { target, submission } => change::abort(context, target, submission).await,
+        ReleasesCommand::Promote { target, full, confirmation } => {
+            change::promote(context, target, full, confirmation).await
+        }
+        ReleasesCommand::Abort { target, submission, confirmation } => {
+            change::abort(context, target, submission, confirmation).await
+        }
         ReleasesCommand::Hold(hold) => change::hold(context, hold, ReleaseAction::Hold).await,
         ReleasesCommand::Unhold(hold) => change::hold(context, hold, ReleaseAction::Unhold).await,
-        ReleasesCommand::Remove(destination) => change::remove(context, destination).await,
+        ReleasesCommand::Remove { destination, confirmation } => {
+            change::remove(context, destination, confirmation).await
+        }
         ReleasesCommand::Rollback(arguments) => roll_back(context, arguments).await,
-        ReleasesCommand::Verify(sites) => report(context, &ask(context, &sites, RepairAction::Verify).await?),
-        ReleasesCommand::RerunHook(sites) => repair(context, &sites, RepairAction::Hook, None).await,
-        ReleasesCommand::Repair { sites, max_wait } => {
-            repair(context, &sites, RepairAction::Repair, max_wait).await
+        ReleasesCommand::Verify(sites) => {
+            report(context, &ask(context, &request(sites, RepairAction::Verify)).await?)
+        }
+        ReleasesCommand::RerunHook { sites, confirmation } => {
+            repair(context, request(sites, RepairAction::Hook), confirmation, None).await
+        }
+        ReleasesCommand::Repair { sites, max_wait, confirmation } => {
+            repair(context, request(sites, RepairAction::Repair), confirmation, max_wait).await
         }
     }
 }
@@ -98,6 +109,10 @@ fn list(context: &Context, mut list: ReleaseList, wanted: &ReleasesList) -> Resu
         let message = format!("the release at {} has failed, and none is stable", plain(&failed.path));
         return Err(CliError::new(Code::Partial, message));
     }
+    if let Some(held) = list.destinations.iter().find(|it| it.next_held_at.is_some()) {
+        let message = format!("an operator holds the waves of the next release at {}", plain(&held.path));
+        return Err(CliError::new(Code::Partial, message));
+    }
     verdict(release_text::sites_behind(&list.destinations))
 }
 
@@ -106,38 +121,47 @@ async fn roll_back(context: &Context, arguments: RollBack) -> Result<Code, CliEr
     request.path = arguments.path;
     request.selector = arguments.to;
     request.release = arguments.release;
+    if arguments.confirmation.dry_run {
+        return effect::dry_run(context, ReleaseCommand::Rollback(request)).await;
+    }
+    request.if_effect = arguments.confirmation.if_effect;
     let created = context.client_with_timeout(REQUEST_TIMEOUT)?.roll_back_release(&request).await;
     let recovery = "the rollback may still take effect: see `dwcp releases` before you repeat it";
-    let order = created.map_err(|error| orders::submission_error(error, recovery))?;
+    let order = created.map_err(|error| effect::failure(error, recovery))?;
     orders::show_submitted(context, &order, arguments.submission, OnAbsence::ExitUndone).await
 }
 
-async fn ask(
-    context: &Context,
-    sites: &ReleaseSites,
-    action: RepairAction,
-) -> Result<RepairResult, CliError> {
+fn request(sites: ReleaseSites, action: RepairAction) -> RepairRequest {
     let mut request = RepairRequest::default();
-    request.path.clone_from(&sites.path);
-    request.sites.clone_from(&sites.sites);
+    request.path = sites.path;
+    request.sites = sites.sites;
     request.action = action;
-    Ok(context.client_with_timeout(REQUEST_TIMEOUT)?.repair_release(&request).await?)
+    request
+}
+
+async fn ask(context: &Context, request: &RepairRequest) -> Result<RepairResult, CliError> {
+    let result = context.client_with_timeout(REQUEST_TIMEOUT)?.repair_release(request).await;
+    result.map_err(|error| effect::failure(error, "the sites may still act: see `dwcp releases`"))
 }
 
 async fn repair(
     context: &Context,
-    sites: &ReleaseSites,
-    action: RepairAction,
+    mut request: RepairRequest,
+    confirmation: Confirmation,
     max_wait: Option<Duration>,
 ) -> Result<Code, CliError> {
-    let mut result = ask(context, sites, action).await?;
+    if confirmation.dry_run {
+        return effect::dry_run(context, ReleaseCommand::Repair(request)).await;
+    }
+    request.if_effect = confirmation.if_effect;
+    let mut result = ask(context, &request).await?;
     let loading = result.sites.iter().filter(|site| is_loading(site)).count() as u64;
     if loading > 0 {
         context.note(&format!("{} the release again", units::count(loading, "site gets", "sites get")));
     }
     let client = context.polling(&context.client()?);
     tokio::select! {
-        loaded = wait_until_loaded(&client, &sites.path, &mut result.sites) => loaded?,
+        loaded = wait_until_loaded(&client, &request.path, &mut result.sites) => loaded?,
         () = orders::wait_limit(max_wait) => {}
     }
     result.sites.sort_by_key(|site| site.state);

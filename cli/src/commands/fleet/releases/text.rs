@@ -29,6 +29,12 @@ pub(super) fn destination(destination: &ReleaseDestination, wanted: &ReleasesLis
         body += "members that no release selects any more:\n";
         body += &first_sites(&destination.unselected.iter().collect::<Vec<_>>(), wanted);
     }
+    let is_listed = |name: &&String| sites.iter().any(|site| site.name == **name);
+    let held =
+        Vec::from_iter(destination.held_sites.iter().filter(|name| !is_listed(name)).map(|name| plain(name)));
+    if !held.is_empty() {
+        body += &format!("an operator also holds {} here\n", held.join(", "));
+    }
     if wanted.path.is_some() && !history.is_empty() {
         body += "earlier releases:\n";
         body += &history_table(destination);

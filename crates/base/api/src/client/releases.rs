@@ -3,8 +3,8 @@ use hyper::{Method, StatusCode};
 
 use super::{Client, ClientError, check, to_json};
 use crate::{
-    Order, ReleaseChange, ReleaseChanged, ReleaseList, ReleaseRequest, RepairRequest, RepairResult,
-    RollbackRequest, paths,
+    Order, ReleaseChange, ReleaseChanged, ReleaseCommand, ReleaseEffect, ReleaseList, ReleaseRequest,
+    RepairRequest, RepairResult, RollbackRequest, paths,
 };
 
 impl Client {
@@ -27,6 +27,18 @@ impl Client {
     ) -> Result<Order, ClientError> {
         let reply = self.exchange_under(key, Method::POST, paths::RELEASES, Some(to_json(request)?)).await?;
         check(reply.parse_with(&[StatusCode::CREATED])?)
+    }
+
+    /// `POST /api/v1/dwcp/releases/preview`: the effect of an action, without running it. For a repair, the sites read their
+    /// files first, so the client's timeout must allow for that.
+    ///
+    /// # Errors
+    /// Any [`ClientError`] with which the action would be refused.
+    pub async fn preview_release_action(
+        &self,
+        command: &ReleaseCommand,
+    ) -> Result<ReleaseEffect, ClientError> {
+        self.post_json(paths::RELEASES_PREVIEW, command, StatusCode::OK).await
     }
 
     /// `POST /api/v1/dwcp/releases/rollback`: puts an earlier release in force, and returns the new order.

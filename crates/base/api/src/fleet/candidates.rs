@@ -4,7 +4,7 @@ use std::ops::Not;
 use serde::{Deserialize, Serialize};
 
 use crate::schema::documents;
-use crate::{Order, ReleaseStep, SchemaName, Timestamp};
+use crate::{Order, ReleaseEffect, ReleaseStep, SchemaName, Timestamp};
 
 documents!(ReleaseChanged = "dwcp.release-change/1");
 
@@ -125,6 +125,9 @@ pub struct ReleaseChange {
     /// The request is refused if the candidate has more failures than this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failures: Option<u16>,
+    /// The request is refused unless its effect has this `token`, which `releases/preview` returns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub if_effect: Option<String>,
 }
 
 impl ReleaseChange {
@@ -141,6 +144,7 @@ impl ReleaseChange {
             order: None,
             wave: None,
             failures: None,
+            if_effect: None,
         }
     }
 }
@@ -161,6 +165,10 @@ pub enum ReleaseAction {
     Unhold,
     /// Forget the destination and its history. The sites keep their trees.
     Remove,
+    /// Pause the order that carries the desired release.
+    Pause,
+    /// Resume that order.
+    Resume,
 }
 
 /// The response of `POST /api/v1/dwcp/releases/change`.
@@ -173,4 +181,7 @@ pub struct ReleaseChanged {
     pub summary: String,
     /// After an abort, the order that returns the sites to their earlier release.
     pub order: Option<Order>,
+    /// The sites that change because of it, and the holds that remain.
+    #[serde(default)]
+    pub effect: Option<ReleaseEffect>,
 }

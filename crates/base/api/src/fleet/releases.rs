@@ -110,6 +110,12 @@ pub struct ReleaseDestination {
     /// The members that run one of these releases at this path, but that no release selects any more.
     #[serde(default)]
     pub unselected: Vec<ReleaseSite>,
+    /// Since when an operator holds the waves of the next release. The hold of a candidate's waves is in `candidate`.
+    #[serde(default)]
+    pub next_held_at: Option<Timestamp>,
+    /// The sites that an operator holds here. They need not be among `sites`, because a hold outlasts its release.
+    #[serde(default)]
+    pub held_sites: Vec<String>,
 }
 
 /// One release.
@@ -267,6 +273,9 @@ pub struct RollbackRequest {
     /// The request is refused unless this is the order of the desired release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<u64>,
+    /// The request is refused unless its effect has this `token`, which `releases/preview` returns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub if_effect: Option<String>,
 }
 
 /// Body of `POST /api/v1/dwcp/releases/repair`.
@@ -286,6 +295,9 @@ pub struct RepairRequest {
     /// The request is refused unless this is the order of a desired release at that path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<u64>,
+    /// The request is refused unless its effect has this `token`, which `releases/preview` returns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub if_effect: Option<String>,
 }
 
 /// What a site does about its release.

@@ -32,6 +32,9 @@ pub enum OrderError {
     /// The request contradicts a concurrent or earlier one.
     #[error("{0}")]
     Conflict(String),
+    /// The effect of an action is no longer the one that was confirmed. This is the new one.
+    #[error("nothing was changed, because the effect differs from the confirmed one; its token is now {}", .0.token)]
+    EffectChanged(Box<dwcp_api::ReleaseEffect>),
     /// The order, or this node's part of it, has ended.
     #[error("{0}")]
     Finished(String),

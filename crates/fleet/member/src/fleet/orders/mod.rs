@@ -35,7 +35,7 @@ pub use error::OrderError;
 pub(crate) use hook::{IN_PLACE, hook, run_hook, run_revert_hook};
 pub(crate) use options::{rate_limit, recorded_merge, recorded_options, store_options};
 pub(crate) use progress::{progress, publish_progress, retract_progress, with_unrecorded_ends};
-pub(crate) use records::{has_quorum, refresh, selected, writable_member};
+pub(crate) use records::{Members, has_quorum, refresh, selected, writable_member};
 pub(crate) use request::{
     local_clock, on_miss, parse_deadline, parse_selector, parse_switch_time, priority, resolve,
     resolve_parties,

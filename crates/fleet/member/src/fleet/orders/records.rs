@@ -71,7 +71,7 @@ struct Reading {
 fn read(records: Records, roster: &Roster, previous: &Ledgers, earlier: &Catalog, now_ms: u64) -> Reading {
     let names = roster.members.iter().map(|member| (member.fingerprint, member.name.as_str())).collect();
     let table = |table| records.table(table).map(|record| raw(record, &names)).collect::<Vec<_>>();
-    let members = Members { roster, names: names.values().copied().collect() };
+    let members = Members::of(roster);
     let (ledgers, rejected) = read_ledgers(&table(ORDERS), &table(PARTS), &members, previous);
     let releases = earlier.read(Stored::decode(&table(release::TABLE)), ledgers, previous, &members, now_ms);
     Reading { records, releases, rejected }
@@ -87,9 +87,16 @@ fn raw<'a>(record: &'a Record, names: &BTreeMap<[u8; 32], &'a str>) -> RawRecord
     }
 }
 
-struct Members<'a> {
+/// A roster, as the rules of orders see it.
+pub(crate) struct Members<'a> {
     roster: &'a Roster,
     names: BTreeSet<&'a str>,
+}
+
+impl<'a> Members<'a> {
+    pub(crate) fn of(roster: &'a Roster) -> Self {
+        Self { roster, names: roster.members.iter().map(|member| member.name.as_str()).collect() }
+    }
 }
 
 impl Membership for Members<'_> {

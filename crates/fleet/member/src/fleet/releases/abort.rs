@@ -1,86 +1,59 @@
-//! Gives a candidate up. The stable release keeps its order, so only the sites that have switched to the candidate act.
-use std::rc::Rc;
+//! Plans the abort of a candidate. The stable release keeps its order, so only the sites that have switched to the candidate
+//! act.
+use dwcp_orchestration::order::Intent;
+use dwcp_orchestration::release::{Command, Event, Group, Operation};
 
-use dwcp_orchestration::order::{Intent, OrderId, Terms};
-use dwcp_orchestration::release::{Event, Group, Origin};
-
-use super::change::Operator;
-use super::exchange::{exchange_order, has_failed_everywhere};
-use super::rollback::{Undo, submit};
-use super::store::{Snapshot, apply};
+use super::plan::{Operator, Plan};
+use super::rollback::Undo;
+use super::store::{Snapshot, UNGUARDED, apply};
+use super::words::label;
 use crate::fleet::Fleet;
-use crate::fleet::orders::{self, OrderError};
+use crate::fleet::orders::OrderError;
 
-/// Aborts a group's candidate. Returns the order that takes its sites back, if there is one.
-pub(crate) async fn abort(
-    fleet: &Rc<Fleet>,
-    snapshot: &Snapshot,
-    group: &Group,
+pub(super) fn plan_abort<'a>(
+    fleet: &Fleet,
+    snapshot: &'a Snapshot,
+    group: &'a Group,
     operator: &Operator,
-) -> Result<Option<OrderId>, OrderError> {
+) -> Result<Plan<'a>, OrderError> {
     let undo = Undo::new(fleet, snapshot, group, operator)?;
     undo.check_authority()?;
-    let stable = match &group.record.stable {
-        Some(stable) if !group.sites.is_empty() => stable,
-        Some(_) | None => return exchange_back(fleet, snapshot, group, operator).await,
+    let id = undo.latest.id;
+    let is_author = group.author == snapshot.name;
+    let summary = summary(group, &label(undo.latest));
+    if let Some(stable) = &group.record.stable
+        && !group.sites.is_empty()
+    {
+        if !is_author && undo.keeps_stable_order() {
+            return Ok(Plan {
+                order: Some(stable.id),
+                ..Plan::new(group, summary, vec![Operation::AbortByTerms(id)])
+            });
+        }
+        if let Some(plan) = undo.try_delivery(stable)? {
+            return Ok(Plan { summary, ..plan });
+        }
+    }
+    // Without a stable release that all sites can take, each returns to the last tree that has worked there. The author
+    // aborts first, so that no further site switches after the receivers of the revert are chosen.
+    let operations = if is_author {
+        vec![Operation::Change(group, Command::Abort), Operation::Revert(id)]
+    } else {
+        vec![Operation::Revert(id), Operation::Intend(id, Intent::Cancel)]
     };
-    if group.author != snapshot.name && keeps_stable_order(snapshot, group) {
-        // Only the author writes the record, so every member takes this abort over from the terms.
-        let edit = |terms: &mut Terms| *terms = Terms { intent: Intent::Cancel, is_aborted: true, ..*terms };
-        orders::change(fleet, undo.latest.id, operator.owner_key.as_ref(), edit).await?;
-        return Ok(Some(stable.id));
-    }
-    match undo.try_rollback(stable).await? {
-        Some(id) => Ok(Some(id)),
-        None => exchange_back(fleet, snapshot, group, operator).await,
-    }
+    Ok(Plan::new(group, summary, operations))
 }
 
 /// Writes the abort to this node's record.
 pub(crate) async fn note_abort(fleet: &Fleet, group: &Group, operator: &Operator) -> Result<(), OrderError> {
-    apply(fleet, group, Event::Abort(&operator.name)).await.map(drop)
+    apply(fleet, group, Event::Abort(&operator.name), UNGUARDED).await
 }
 
-/// Whether the stable release's own order can take the sites back.
-pub(super) fn keeps_stable_order(snapshot: &Snapshot, group: &Group) -> bool {
-    let catalog = &snapshot.catalog;
-    let carrier = group.record.stable.as_ref().and_then(|stable| catalog.carrier(group, stable));
-    let is_delivering =
-        carrier.is_some_and(|ledger| ledger.keeps_parts() && ledger.terms.intent == Intent::Run);
-    is_delivering && group.origin == Origin::Stored
-}
-
-/// Without a stable release that all sites can take, each returns to the last tree that has worked there.
-async fn exchange_back(
-    fleet: &Rc<Fleet>,
-    snapshot: &Snapshot,
-    group: &Group,
-    operator: &Operator,
-) -> Result<Option<OrderId>, OrderError> {
-    let undo = Undo::new(fleet, snapshot, group, operator)?;
-    let is_author = group.author == snapshot.name;
-    // No further site must switch after the receivers of the exchange are chosen.
-    if is_author {
-        note_abort(fleet, group, operator).await?;
-    }
-    let current = Snapshot::current(fleet);
-    let exchange =
-        current.catalog.order(undo.latest.id).and_then(|ledger| exchange_order(fleet, ledger).ok());
-    let mut order = None;
-    if let Some(exchange) = exchange {
-        let id = submit(fleet, exchange, operator)
-            .await
-            .map_err(|error| if is_author { not_returned(undo.latest.id, &error) } else { error })?;
-        order = (!has_failed_everywhere(fleet, id).await).then_some(id);
-    }
-    if !is_author {
-        undo.cancel(undo.latest.id).await?;
-    }
-    Ok(order)
-}
-
-fn not_returned(id: OrderId, error: &OrderError) -> OrderError {
-    OrderError::InDoubt(format!(
-        "order {id} is aborted, but its sites keep its tree until `dwcp orders revert {id}`: {error}"
-    ))
+fn summary(group: &Group, name: &str) -> String {
+    let result = match group.record.stable {
+        Some(_) => "its sites return to their stable release",
+        None => "its sites return to their earlier trees, if they have any",
+    };
+    let exception = if group.record.holds.is_empty() { "" } else { "; held sites keep their trees" };
+    format!("{name} is aborted, and {result}{exception}")
 }

@@ -1,4 +1,4 @@
-//! An operator's changes to the record of a release: promoting, aborting, holding and removing it.
+//! Plans an operator's changes to the record of a release: promoting, holding, pausing and removing it.
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -6,43 +6,25 @@ use std::time::Duration;
 use dwcp_api::{ReleaseAction, ReleaseChange};
 use dwcp_cluster::OwnerKey;
 use dwcp_orchestration::order::{Intent, OrderId};
-use dwcp_orchestration::release::{Event, Fate, Group, Origin, Presence, Record, Refusal, Release};
-use dwcp_outcome::text::clean;
+use dwcp_orchestration::release::{
+    Command, Event, Fate, Group, Operation, Origin, Presence, Record, Refusal, Release,
+};
 
-use super::abort::abort;
-use super::choice::Choices;
+use super::abort::plan_abort;
+use super::choice::{Choices, check_seen};
+use super::plan::{Operator, Plan};
 use super::presence::Presences;
-use super::store::{Snapshot, apply, changed_meanwhile};
+use super::store::{Snapshot, UNGUARDED, applied, apply, changed_meanwhile};
 use super::words::{command, command_for, label, listed, shell_word};
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
-use crate::ports::LocalMember;
 
-/// Who sends a command.
-#[derive(Debug, Clone)]
-pub struct Operator {
-    /// The name for the history of the releases.
-    pub name: String,
-    /// The owner key, if the operator may use it.
-    pub owner_key: Option<OwnerKey>,
-}
-
-/// The result of a change.
-pub struct Changed {
-    /// What has changed, for the operator.
-    pub summary: String,
-    /// The order that returns the sites of an aborted candidate.
-    pub order: Option<OrderId>,
-}
-
-/// Applies an operator's change.
-pub async fn change(
-    fleet: &Rc<Fleet>,
+pub(super) fn plan_change<'a>(
+    fleet: &Fleet,
+    snapshot: &'a Snapshot,
     request: &ReleaseChange,
     operator: &Operator,
-) -> Result<Changed, OrderError> {
-    let local = orders::writable_member(fleet).await?;
-    let snapshot = Snapshot::current(fleet);
+) -> Result<Plan<'a>, OrderError> {
     let is_hold = matches!(request.action, ReleaseAction::Hold | ReleaseAction::Unhold);
     if (request.sites.is_some() && !is_hold) || (request.full && request.action != ReleaseAction::Promote) {
         return Err(OrderError::Invalid(
@@ -50,35 +32,54 @@ pub async fn change(
         ));
     }
     if let Some(sites) = &request.sites {
-        return Ok(Changed {
-            summary: hold_sites(fleet, &local, &snapshot, request, sites).await?,
-            order: None,
-        });
+        return hold_sites(fleet, snapshot, request, sites);
     }
-    let group = choose(&snapshot, request)?;
-    let name = group.record.desired().map(label).unwrap_or_default();
-    let event = match request.action {
-        ReleaseAction::Abort => {
-            let order = abort(fleet, &snapshot, group, operator).await?;
-            return Ok(Changed { summary: abort_summary(&group.record, &name), order });
-        }
-        ReleaseAction::Promote if request.full => Event::PromoteFully,
-        ReleaseAction::Promote => Event::Promote,
-        ReleaseAction::Hold => Event::HoldWaves,
-        ReleaseAction::Unhold => Event::UnholdWaves,
-        ReleaseAction::Remove => Event::Remove,
+    let group = choose(snapshot, request)?;
+    let command = match request.action {
+        ReleaseAction::Abort => return plan_abort(fleet, snapshot, group, operator),
+        ReleaseAction::Pause => return pause_or_resume(snapshot, group, Intent::Pause),
+        ReleaseAction::Resume => return pause_or_resume(snapshot, group, Intent::Run),
+        ReleaseAction::Promote if request.full => Command::PromoteFully,
+        ReleaseAction::Promote => Command::Promote,
+        ReleaseAction::Hold => Command::HoldWaves,
+        ReleaseAction::Unhold => Command::UnholdWaves,
+        ReleaseAction::Remove => Command::Remove,
         _ => return Err(OrderError::Invalid("this version does not know that action".into())),
     };
-    let record = apply(fleet, group, event).await?;
+    let record = applied(snapshot, group, command.event(&operator.name))?;
+    let name = group.record.desired().map(label).unwrap_or_default();
     let mut summary = summary(request.action, &record, &name);
     if request.action == ReleaseAction::Promote {
-        let earlier = group.record.candidate.iter().flat_map(|candidate| &candidate.excused);
-        let sites: BTreeSet<&String> = new_failures(&group.record).chain(earlier).collect();
-        if !sites.is_empty() {
-            summary += &format!(", although it has failed at {}", listed(sites));
-        }
+        summary += &accepted_failures(&group.record);
     }
-    Ok(Changed { summary, order: None })
+    Ok(Plan::new(group, summary, vec![Operation::Change(group, command)]))
+}
+
+fn pause_or_resume<'a>(
+    snapshot: &Snapshot,
+    group: &'a Group,
+    intent: Intent,
+) -> Result<Plan<'a>, OrderError> {
+    let carried = group.record.desired().and_then(|it| Some((it, snapshot.catalog.carrier(group, it)?)));
+    let Some((release, ledger)) = carried else {
+        return Err(OrderError::Finished(format!(
+            "no order delivers a release to {}",
+            shell_word(&group.record.path)
+        )));
+    };
+    let name = label(release);
+    let summary = match intent {
+        Intent::Pause => format!("the transfer of {name} is paused, and keeps its partial files"),
+        Intent::Run | Intent::Cancel => format!("the transfer of {name} continues"),
+    };
+    Ok(Plan::new(group, summary, vec![Operation::Intend(ledger.id, intent)]))
+}
+
+/// The end of a promotion's summary, with the sites at which the candidate has failed.
+fn accepted_failures(record: &Record) -> String {
+    let earlier = record.candidate.iter().flat_map(|candidate| &candidate.excused);
+    let sites: BTreeSet<&String> = new_failures(record).chain(earlier).collect();
+    if sites.is_empty() { String::new() } else { format!(", although it has failed at {}", listed(sites)) }
 }
 
 /// Accepts the failures that have halted the order `id`, for `orders resume`.
@@ -95,7 +96,7 @@ pub(crate) async fn resume(
     let Some((group, _)) = snapshot.catalog.release(id) else { return Ok(()) };
     let Some(candidate) = group.record.candidate_of(id) else { return Ok(()) };
     if group.author == snapshot.name {
-        return apply(fleet, group, Event::Resume).await.map(drop);
+        return apply(fleet, group, Event::Resume, UNGUARDED).await;
     }
     // Only the author writes the record. It takes this change over from the terms.
     let presences = Presences::read(fleet, id, Duration::ZERO);
@@ -111,7 +112,8 @@ pub(crate) async fn resume(
 
 fn choose<'a>(snapshot: &'a Snapshot, request: &ReleaseChange) -> Result<&'a Group, OrderError> {
     let choices = Choices::at(snapshot, &request.path)?;
-    let needs_candidate = request.action != ReleaseAction::Remove;
+    let concerns_order = matches!(request.action, ReleaseAction::Pause | ReleaseAction::Resume);
+    let needs_candidate = request.action != ReleaseAction::Remove && !concerns_order;
     let is_changeable = |record: &Record| {
         record.candidate.is_some() || (request.action == ReleaseAction::Unhold && record.are_waves_held())
     };
@@ -125,6 +127,7 @@ fn choose<'a>(snapshot: &'a Snapshot, request: &ReleaseChange) -> Result<&'a Gro
     let group = match &request.selector {
         Some(selector) => choices.with_selector(selector)?.ok_or_else(|| choices.unknown(selector))?,
         None => choices
+            .prefer(|group| concerns_order && Some(group.record.last_order) == request.order)
             .prefer(|group| group.origin != Origin::Once)
             .prefer(is_named)
             .prefer(|group| needs_candidate && is_changeable(&group.record))
@@ -132,7 +135,7 @@ fn choose<'a>(snapshot: &'a Snapshot, request: &ReleaseChange) -> Result<&'a Gro
     };
     let record = &group.record;
     let path = shell_word(&record.path);
-    if group.origin == Origin::Once {
+    if group.origin == Origin::Once && !concerns_order {
         return Err(OrderError::Conflict(format!(
             "order {} has delivered {path} only once; `dwcp releases create` makes a release",
             record.last_order
@@ -156,29 +159,6 @@ fn choose<'a>(snapshot: &'a Snapshot, request: &ReleaseChange) -> Result<&'a Gro
         check_unambiguous(snapshot, group)?;
     }
     Ok(group)
-}
-
-/// Refuses a command unless the release that its operator has named or seen is still the desired one.
-pub(super) fn check_seen(
-    record: &Record,
-    order: Option<OrderId>,
-    name: Option<&str>,
-) -> Result<(), OrderError> {
-    let desired = record.releases().next();
-    if order.is_some() && order != desired.map(|release| release.id) {
-        return Err(changed_meanwhile(&record.path));
-    }
-    match name.map(str::trim).zip(desired) {
-        Some((name, desired)) if !desired.is_called(name) => {
-            let path = shell_word(&record.path);
-            Err(OrderError::Conflict(format!(
-                "the latest release at {path} is {}, not '{}'; nothing was changed. See `dwcp releases {path}`",
-                label(desired),
-                clean(name.as_bytes())
-            )))
-        }
-        Some(_) | None => Ok(()),
-    }
 }
 
 /// A promotion that names no release may be meant for the healthy candidate that a failing one has just replaced.
@@ -235,15 +215,6 @@ fn no_candidate(snapshot: &Snapshot, group: &Group, action: ReleaseAction) -> Or
     OrderError::Conflict(text)
 }
 
-fn abort_summary(record: &Record, name: &str) -> String {
-    let result = match record.stable {
-        Some(_) => "its sites return to their stable release",
-        None => "its sites return to their earlier trees, if they have any",
-    };
-    let exception = if record.holds.is_empty() { "" } else { "; held sites keep their trees" };
-    format!("{name} is aborted, and {result}{exception}")
-}
-
 fn summary(action: ReleaseAction, record: &Record, name: &str) -> String {
     match (action, &record.candidate) {
         (ReleaseAction::Remove, _) => {
@@ -267,14 +238,14 @@ fn summary(action: ReleaseAction, record: &Record, name: &str) -> String {
 }
 
 /// Holds sites in the records that they follow, or ends their holds in all records at the path.
-async fn hold_sites(
-    fleet: &Rc<Fleet>,
-    local: &LocalMember,
-    snapshot: &Snapshot,
+fn hold_sites<'a>(
+    fleet: &Fleet,
+    snapshot: &'a Snapshot,
     request: &ReleaseChange,
     sites: &str,
-) -> Result<String, OrderError> {
-    let selected = orders::selected(&local.roster(), &orders::parse_selector(&local.roster(), sites)?);
+) -> Result<Plan<'a>, OrderError> {
+    let roster = fleet.cluster.member()?.roster();
+    let selected = orders::selected(&roster, &orders::parse_selector(&roster, sites)?);
     let choices = Choices::at(snapshot, &request.path)?;
     let groups = match &request.selector {
         Some(selector) => vec![choices.with_selector(selector)?.ok_or_else(|| choices.unknown(selector))?],
@@ -307,18 +278,23 @@ async fn hold_sites(
         let names: BTreeSet<String> = selected.iter().filter(is_meant).cloned().collect();
         changes.extend((!names.is_empty()).then_some((group, names)));
     }
-    for (group, names) in &changes {
-        apply(fleet, group, if is_hold { Event::Hold(names) } else { Event::Unhold(names) }).await?;
-    }
     let names = listed(changes.iter().flat_map(|(_, names)| names).collect::<BTreeSet<_>>());
-    match (is_hold, changes.is_empty()) {
-        (true, true) => Err(OrderError::Invalid(
-            "--sites selects no site of this destination; `dwcp releases --all` lists them".into(),
-        )),
-        (true, false) => {
-            Ok(format!("no release or rollback changes the tree at {names} until the hold ends"))
+    let summary = match (is_hold, changes.is_empty()) {
+        (true, true) => {
+            return Err(OrderError::Invalid(
+                "--sites selects no site of this destination; `dwcp releases --all` lists them".into(),
+            ));
         }
-        (false, true) => Ok("none of these sites is held".into()),
-        (false, false) => Ok(format!("the hold of {names} has ended")),
+        (true, false) => format!("no release or rollback changes the tree at {names} until the hold ends"),
+        (false, true) => "none of these sites is held".to_owned(),
+        (false, false) => format!("the hold of {names} has ended"),
+    };
+    let group = changes.first().map_or(choices.all()[0], |(group, _)| *group);
+    let mut operations = Vec::new();
+    for (group, names) in changes {
+        let command = if is_hold { Command::Hold(names) } else { Command::Unhold(names) };
+        applied(snapshot, group, command.event(""))?;
+        operations.push(Operation::Change(group, command));
     }
+    Ok(Plan { subjects: Vec::new(), ..Plan::new(group, summary, operations) })
 }

@@ -1,11 +1,11 @@
 //! Finds the group that an operator means by a path and an optional selector.
 use dwcp_config::MemberSelector;
-use dwcp_orchestration::order::normalized;
-use dwcp_orchestration::release::{Group, Origin, canonical};
+use dwcp_orchestration::order::{OrderId, normalized};
+use dwcp_orchestration::release::{Group, Origin, Record, canonical};
 use dwcp_outcome::text::clean;
 
-use super::store::Snapshot;
-use super::words::shell_word;
+use super::store::{Snapshot, changed_meanwhile};
+use super::words::{label, shell_word};
 use crate::fleet::orders::OrderError;
 
 /// The groups at one path that have or had releases. There is at least one.
@@ -97,4 +97,27 @@ pub(super) fn unknown_path(path: &str) -> OrderError {
         "no release is desired at '{}'; `dwcp releases` lists the paths",
         clean(path.as_bytes())
     ))
+}
+
+/// Refuses a command unless the release that its operator has named or seen is still the desired one.
+pub(super) fn check_seen(
+    record: &Record,
+    order: Option<OrderId>,
+    name: Option<&str>,
+) -> Result<(), OrderError> {
+    let desired = record.releases().next();
+    if order.is_some() && order != desired.map(|release| release.id) {
+        return Err(changed_meanwhile(&record.path));
+    }
+    match name.map(str::trim).zip(desired) {
+        Some((name, desired)) if !desired.is_called(name) => {
+            let path = shell_word(&record.path);
+            Err(OrderError::Conflict(format!(
+                "the latest release at {path} is {}, not '{}'; nothing was changed. See `dwcp releases {path}`",
+                label(desired),
+                clean(name.as_bytes())
+            )))
+        }
+        Some(_) | None => Ok(()),
+    }
 }

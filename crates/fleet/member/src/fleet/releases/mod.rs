@@ -1,13 +1,16 @@
 //! Releases: stores their records, acts on an operator's commands, switches this node's trees, and lists the sites. The rules
 //! are in `dwcp_orchestration::release`, and orders move all the data. `docs/design/releases.md` has the design.
 mod abort;
+mod action;
 mod change;
 mod choice;
-mod exchange;
+mod effect;
 mod holds;
 mod notice;
+mod plan;
 mod presence;
 mod repair;
+mod repair_service;
 mod request;
 mod rollback;
 mod rows;
@@ -21,21 +24,21 @@ mod troubles;
 mod view;
 mod words;
 
-pub(crate) use abort::{abort, note_abort};
-pub use change::Operator;
+pub(crate) use abort::note_abort;
+pub(crate) use action::abort;
+pub use action::{Changed, change, preview, repair, revert, roll_back};
 pub(crate) use change::resume;
-pub use change::{Changed, change};
 pub(crate) use holds::{Hold, describe_hold, known_hold, look_up_hold, needs_lookup};
+pub use plan::Operator;
 pub(crate) use presence::Presences;
-pub use repair::repair;
-pub(crate) use repair::{REPAIR_SERVICE, answer_repair, confirm, retry};
+pub(crate) use repair::{confirm, retry};
+pub(crate) use repair_service::{REPAIR_SERVICE, answer_repair};
 pub(crate) use request::resolve;
-pub use rollback::{revert, roll_back};
 pub(crate) use site::{Assigned, Checked, SiteRelease, assigned_here, note_assignments};
 pub(crate) use status::{of_order, without_returning_sites};
 pub use store::catalog;
 pub(crate) use store::{Snapshot, report_write};
 pub(crate) use submission::{prepare, submit, submit_version};
-pub(crate) use switch::{begin_switch, is_due, resume_switches};
+pub(crate) use switch::{begin_switch, is_due, resume_switches, return_without_space};
 pub(crate) use troubles::add_blocked;
 pub use view::{list, sites_behind};

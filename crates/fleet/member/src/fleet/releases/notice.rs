@@ -74,6 +74,21 @@ pub(super) fn notice(fleet: &Fleet, snapshot: &Snapshot, group: &Group, release:
     if let Some(end_ms) = last_wave.and_then(Candidate::pause_end_ms) {
         return Some(format!("it becomes stable after a pause until {}", Timestamp::from_unix_ms(end_ms)));
     }
+    let presences = Presences::read(fleet, release.id, Duration::ZERO);
+    let evidence = if candidate.is_some() {
+        snapshot.catalog.evidence(group, |site| presences.of(site))
+    } else {
+        Vec::new()
+    };
+    if candidate.is_some_and(|it| it.is_deserted(&evidence)) {
+        let sites =
+            listed(evidence.iter().filter(|site| site.trial == Trial::Withdrawn).map(|site| site.name));
+        return Some(format!(
+            "the wave waits, because an operator has given another release to {sites}. Undo it with {}, or go on with {}",
+            run("abort"),
+            run("promote")
+        ));
+    }
     if ledger.state().is_final() || ledger.terms.intent == Intent::Pause {
         return None;
     }
@@ -88,8 +103,6 @@ pub(super) fn notice(fleet: &Fleet, snapshot: &Snapshot, group: &Group, release:
     }
     let candidate = candidate?;
     let step = candidate.step().filter(|step| step.percent < 100)?;
-    let presences = Presences::read(fleet, release.id, Duration::ZERO);
-    let evidence = snapshot.catalog.evidence(group, |site| presences.of(site));
     if candidate.is_untested(&evidence) {
         let sites =
             listed(evidence.iter().filter(|site| site.trial == Trial::Succeeded).map(|site| site.name));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dwcp_orchestration::order::{OrderId, Phase, Progress};
 use dwcp_orchestration::release::Presence;
-use dwcp_outcome::Cause;
+use dwcp_outcome::{Cause, CauseKind};
 
 use crate::fleet::{Fleet, orders};
 use crate::ports::SILENT_AFTER;
@@ -26,6 +26,20 @@ impl Presences {
             ages: fleet.gossip.ages(),
             upgrades: fleet.gossip.needed_upgrades(),
             observed,
+        }
+    }
+
+    /// The presence that a site would have if no hold, pause or other order were in its way. An action may end those.
+    pub(super) fn expected(&self, site: &str) -> Presence {
+        let has_obstacle = self.progress.get(site).is_some_and(|it| {
+            let is_held = it.route_error_kind.as_deref() == Some(CauseKind::Paused.name());
+            matches!(it.phase, Phase::DiskFull | Phase::Held | Phase::NoDataplane)
+                || it.refusal.is_some()
+                || (it.route_error.is_some() && !is_held)
+        });
+        match self.of(site) {
+            Presence::Blocked if !has_obstacle && !self.upgrades.contains_key(site) => Presence::Active,
+            presence => presence,
         }
     }
 

@@ -1,40 +1,24 @@
-//! The call by which an operator has sites verify their release, repair it, or run their hooks again.
+//! Plans and makes the calls by which sites verify their release, repair it, or run their hooks again.
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use dwcp_api::{ReleaseSite, ReleaseSiteState, RepairAction, RepairRequest};
 use dwcp_cluster::CallError;
-use dwcp_config::MemberSelector;
-use dwcp_consensus::ReplicaId;
-use dwcp_orchestration::order::{Ledger, OrderId, Role, normalized};
-use dwcp_orchestration::release::{Advice, Condition, Trial, Trigger, Verdict};
+use dwcp_orchestration::order::{Ledger, OrderId, normalized};
+use dwcp_orchestration::release::{Advice, Condition, Operation, Trial, Verdict, lists_names};
 use dwcp_outcome::{Cause, CauseKind};
-use serde::{Deserialize, Serialize};
 
 use super::choice::unknown_path;
-use super::site::{Checked, SiteRelease, restart_if_stuck};
+use super::plan::Plan;
+use super::repair_service::{POLL_INTERVAL, RECORD_DELAY_MAX, REPAIR_SERVICE, Request};
+use super::site::Checked;
 use super::store::{Snapshot, changed_meanwhile};
 use super::view::list;
-use crate::calls::{decode_result, encode_request, encode_result};
+use crate::calls::{decode_result, encode_request};
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError};
 use crate::ports::LocalMember;
-
-/// The name of the service. A request is a [`Request`], and its result is a [`Checked`].
-pub(crate) const REPAIR_SERVICE: &str = "release repair";
-
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Request {
-    order: OrderId,
-    action: RepairAction,
-    /// The site reads only the files whose status has changed.
-    #[serde(default)]
-    is_quick: bool,
-    /// The site answers with its running time.
-    #[serde(default)]
-    wants_time: bool,
-}
 
 /// Why a site has not done what it was asked to.
 #[derive(Debug, thiserror::Error)]
@@ -45,44 +29,97 @@ enum Failure {
     Refused(Cause),
 }
 
-/// Asks the sites of a destination, and returns their new states.
-pub async fn repair(fleet: &Rc<Fleet>, request: &RepairRequest) -> Result<Vec<ReleaseSite>, OrderError> {
-    let local = orders::writable_member(fleet).await?;
-    let selector =
-        request.sites.as_deref().map(|text| orders::parse_selector(&local.roster(), text)).transpose()?;
-    let has_names =
-        selector.as_ref().is_some_and(|selector| matches!(selector.parse(), Ok(MemberSelector::Names(_))));
-    let selected = selector.map(|selector| orders::selected(&local.roster(), &selector));
+/// The sites that a request means.
+fn meant_sites<'a>(
+    fleet: &Fleet,
+    snapshot: &'a Snapshot,
+    request: &RepairRequest,
+) -> Result<Vec<Verdict<'a>>, OrderError> {
+    let roster = fleet.cluster.member()?.roster();
+    let selector = request.sites.as_deref().map(|text| orders::parse_selector(&roster, text)).transpose()?;
+    let has_names = selector.as_deref().is_some_and(lists_names);
+    let selected = selector.map(|selector| orders::selected(&roster, &selector));
     let is_meant = |verdict: &Verdict<'_>| match &selected {
         // A hold protects what an operator examines there, so only a request that names the site changes it.
         _ if verdict.held_at_ms.is_some() && request.action != RepairAction::Verify && !has_names => false,
         Some(selected) => selected.contains(verdict.site),
         None => request.action != RepairAction::Hook || verdict.condition == Condition::HookFailed,
     };
-    let Snapshot { catalog, now_ms, .. } = Snapshot::current(fleet);
-    let path = normalized(&request.path);
-    catalog.active_at(&path).next().ok_or_else(|| unknown_path(&request.path))?;
-    let mut desired = catalog.active_at(&path).filter_map(|group| group.record.desired());
-    if request.order.is_some_and(|seen| !desired.any(|release| release.id == seen)) {
-        return Err(changed_meanwhile(&path));
-    }
-    let verdicts = catalog.active_at(&path).flat_map(|group| catalog.verdicts(group, now_ms));
-    let mut meant = BTreeSet::new();
-    let mut requests = BTreeMap::new();
-    for verdict in verdicts.filter(is_meant) {
-        meant.insert(verdict.site);
-        let call = verdict.checked_order.map(|order| Request {
-            order,
-            action: request.action,
-            is_quick: false,
-            wants_time: false,
-        });
-        requests.extend(call.map(|call| (verdict.site.to_owned(), call)));
-    }
+    let Snapshot { catalog, now_ms, .. } = snapshot;
+    let groups = catalog.active_at(&normalized(&request.path));
+    let meant: Vec<_> = groups.flat_map(|group| catalog.verdicts(group, *now_ms)).filter(is_meant).collect();
     if meant.is_empty() && selected.is_some() {
         return Err(OrderError::Invalid(
             "--sites selects no site of this destination; `dwcp releases --all` lists them".into(),
         ));
+    }
+    Ok(meant)
+}
+
+pub(super) fn plan_repair<'a>(
+    fleet: &Fleet,
+    snapshot: &'a Snapshot,
+    request: &RepairRequest,
+) -> Result<Plan<'a>, OrderError> {
+    let path = normalized(&request.path);
+    let groups = || snapshot.catalog.active_at(&path);
+    let group =
+        groups().max_by_key(|group| group.record.last_order).ok_or_else(|| unknown_path(&request.path))?;
+    let mut desired = groups().filter_map(|group| group.record.desired());
+    if request.order.is_some_and(|seen| !desired.any(|release| release.id == seen)) {
+        return Err(changed_meanwhile(&path));
+    }
+    let meant = meant_sites(fleet, snapshot, request)?;
+    let calls = meant.iter().filter_map(|verdict| Some((verdict.site, verdict.checked_order?)));
+    let (summary, operations) = match request.action {
+        RepairAction::Verify => ("the sites report their local edits", Vec::new()),
+        RepairAction::Repair => (
+            "the sites that differ get their release again",
+            calls.map(|(site, id)| Operation::Repair(site, id)).collect(),
+        ),
+        RepairAction::Hook => (
+            "the sites run their hooks again",
+            calls.map(|(site, id)| Operation::RerunHook(site, id)).collect(),
+        ),
+    };
+    let subjects = BTreeSet::from_iter(meant.iter().map(|verdict| verdict.offer.release.id));
+    Ok(Plan { subjects: Vec::from_iter(subjects), ..Plan::new(group, summary.to_owned(), operations) })
+}
+
+/// Has the sites that a plan would repair read their files. Returns when this node knows their results.
+pub(super) async fn verify_planned(fleet: &Rc<Fleet>, plan: &Plan<'_>) -> Result<(), OrderError> {
+    let mut requests = calls_of(plan);
+    requests.values_mut().for_each(|request| request.action = RepairAction::Verify);
+    // A site that does not answer is judged by its last report.
+    ask_all(fleet, &fleet.cluster.member()?, &requests).await;
+    Ok(())
+}
+
+fn calls_of(plan: &Plan<'_>) -> BTreeMap<String, Request> {
+    let call = |operation: &Operation<'_>| match *operation {
+        Operation::Repair(site, order) => Some((site.to_owned(), Request::new(order, RepairAction::Repair))),
+        Operation::RerunHook(site, order) => Some((site.to_owned(), Request::new(order, RepairAction::Hook))),
+        _ => None,
+    };
+    plan.operations.iter().filter_map(call).collect()
+}
+
+/// Makes the calls of a plan, has the other sites that its request means verify their trees, and returns their new states.
+pub(super) async fn ask_sites(
+    fleet: &Rc<Fleet>,
+    snapshot: &Snapshot,
+    request: &RepairRequest,
+    plan: &Plan<'_>,
+) -> Result<Vec<ReleaseSite>, OrderError> {
+    let local = fleet.cluster.member()?;
+    let path = normalized(&request.path);
+    let mut meant = BTreeSet::new();
+    let mut requests = calls_of(plan);
+    for verdict in meant_sites(fleet, snapshot, request)? {
+        meant.insert(verdict.site);
+        if let Some(order) = verdict.checked_order {
+            requests.entry(verdict.site.to_owned()).or_insert(Request::new(order, RepairAction::Verify));
+        }
     }
     let failures = ask_all(fleet, &local, &requests).await;
     orders::details::ask_all(fleet).await;
@@ -116,7 +153,7 @@ pub(crate) async fn retry(fleet: &Rc<Fleet>, id: OrderId) -> Result<bool, OrderE
             (Condition::Failed | Condition::HookFailed, Advice::Repair) => RepairAction::Repair,
             _ => return None,
         };
-        let request = Request { order: id, action, is_quick: false, wants_time: false };
+        let request = Request::new(id, action);
         (verdict.checked_order == Some(id)).then(|| (verdict.site.to_owned(), request))
     };
     let requests: BTreeMap<_, _> = catalog.verdicts(group, now_ms).into_iter().filter_map(request).collect();
@@ -143,7 +180,7 @@ pub(crate) async fn confirm(
     let request = Request { order, action: RepairAction::Verify, is_quick: true, wants_time: true };
     let mut calls = fleet.runtime.task_set();
     for name in sites {
-        let call = ask(Rc::clone(&fleet), Rc::clone(&local), name.clone(), request);
+        let call = ask_site(Rc::clone(&fleet), Rc::clone(&local), name.clone(), request);
         calls.spawn(async move {
             let (end, time) = match call.await.ok()? {
                 Checked::Running(end, time_ms) => (end, time_ms),
@@ -175,7 +212,7 @@ async fn ask_all(
         if (has_obstacle && request.action == RepairAction::Repair)
             || ledgers.get(&request.order).is_some_and(|ledger| ledger.ends.contains_key(name))
         {
-            let call = ask(Rc::clone(fleet), Rc::clone(local), name.clone(), *request);
+            let call = ask_site(Rc::clone(fleet), Rc::clone(local), name.clone(), *request);
             let name = name.clone();
             calls.spawn(async move { (name, call.await) });
         }
@@ -207,7 +244,7 @@ fn current_ledgers(fleet: &Fleet, requests: &BTreeMap<String, Request>) -> BTree
     asked.map(|ledger| (ledger.id, orders::with_unrecorded_ends(fleet, ledger))).collect()
 }
 
-async fn ask(
+async fn ask_site(
     fleet: Rc<Fleet>,
     local: Rc<LocalMember>,
     name: String,
@@ -229,80 +266,5 @@ async fn ask(
     }
 }
 
-/// Answers the request of the member `from`.
-pub(crate) async fn answer_repair(
-    fleet: &Rc<Fleet>,
-    local: &LocalMember,
-    from: ReplicaId,
-    request: &[u8],
-) -> Vec<u8> {
-    let answer = match admit(fleet, local, from, request) {
-        // A hook must run to its end even if the caller goes away.
-        Ok(request) => fleet.runtime.shield(perform(Rc::clone(fleet), request)).await,
-        Err(refusal) => Err(refusal),
-    };
-    encode_result(&answer)
-}
-
-/// The caller needs the right with which it could send the release itself.
-fn admit(fleet: &Fleet, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Result<Request, Cause> {
-    let request: Request = serde_json::from_slice(request)
-        .map_err(|_| Cause::new(CauseKind::NeedsUpgrade, "it does not understand the request; upgrade it"))?;
-    let mesh = fleet.host.mesh();
-    let caller = local.roster().by_replica(from).and_then(|member| mesh.member(&member.fingerprint));
-    let (Some(caller), Some(ledger)) = (caller, fleet.orders.ledger(request.order)) else {
-        return Err(Cause::new(CauseKind::Interrupted, "it is still catching up with the cluster; retry"));
-    };
-    orders::access(fleet, caller, Some(ledger.id), &ledger.order, Role::Receiver)?;
-    if let Some(trouble) = fleet.orders.book().journal_error.clone() {
-        return Err(Cause::new(trouble.cause, trouble.message));
-    }
-    orders::audit(
-        fleet,
-        Some(ledger.id),
-        &caller.name,
-        202,
-        &format!("requested: {:?}", request.action).to_lowercase(),
-    );
-    Ok(request)
-}
-
-async fn perform(fleet: Rc<Fleet>, request: Request) -> Result<Checked, Cause> {
-    let id = request.order;
-    let trigger = match request.action {
-        RepairAction::Hook => return await_settled(&fleet, id).await?.rerun_hook(&fleet).await,
-        RepairAction::Verify => Trigger::Check,
-        RepairAction::Repair => Trigger::Repair,
-    };
-    if trigger == Trigger::Repair
-        && let Some(checked) = restart_if_stuck(&fleet, id)
-    {
-        return Ok(checked);
-    }
-    let release = await_settled(&fleet, id).await?;
-    let needs_hook = trigger == Trigger::Repair && release.needs_hook(&fleet);
-    let time_ms = release.running_time(&fleet).as_millis() as u64;
-    match release.check(&fleet, trigger, !request.is_quick).await {
-        Ok(Checked::Ended(end)) if request.wants_time => Ok(Checked::Running(end, time_ms)),
-        Ok(Checked::Ended(_)) if needs_hook => await_settled(&fleet, id).await?.rerun_hook(&fleet).await,
-        // A periodic check has found the same difference.
-        Err(_) if fleet.orders.book().reopened.contains_key(&id) => Ok(Checked::Reopened),
-        result => result,
-    }
-}
-
-/// The caller may have learned of this node's end by gossip, before it was recorded.
-async fn await_settled(fleet: &Fleet, id: OrderId) -> Result<SiteRelease, Cause> {
-    let deadline = fleet.now().instant + RECORD_DELAY_MAX;
-    loop {
-        match SiteRelease::settled(fleet, id) {
-            Err(_) if fleet.now().instant < deadline => fleet.runtime.sleep(POLL_INTERVAL).await,
-            result => return result,
-        }
-    }
-}
-
 /// Shorter than the HTTP timeout of the request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(9 * 60);
-const RECORD_DELAY_MAX: Duration = Duration::from_secs(15);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,16 +1,14 @@
-//! Submits the rollback of a release. It is this node's order, and runs with this node's rights.
-use std::rc::Rc;
-
+//! Plans the rollback of a release. It is this node's order, and runs with this node's rights.
 use dwcp_api::RollbackRequest;
 use dwcp_config::MemberSelector;
-use dwcp_orchestration::order::{Intent, Kind, Order, OrderId};
-use dwcp_orchestration::release::{Condition, DIGEST_DIGITS_MIN, Group, Origin, Release};
+use dwcp_orchestration::order::{Intent, Kind, Ledger, Order, OrderId};
+use dwcp_orchestration::release::{
+    Command, Condition, DIGEST_DIGITS_MIN, Group, Operation, Origin, Release, lists_names,
+};
 use dwcp_outcome::text::clean;
 
-use super::abort::{keeps_stable_order, note_abort};
-use super::change::{Operator, check_seen};
-use super::choice::{Choices, unknown_path};
-use super::exchange::{exchange_order, has_failed_everywhere};
+use super::choice::{Choices, check_seen, unknown_path};
+use super::plan::{Operator, Plan};
 use super::store::Snapshot;
 use super::words::{command, label, shell_word, unnamed};
 use crate::fleet::Fleet;
@@ -18,23 +16,22 @@ use crate::fleet::orders::{self, OrderError};
 use crate::ports::LocalMember;
 
 /// One request to undo the latest release of a group.
-pub(super) struct Undo<'a> {
-    fleet: &'a Rc<Fleet>,
+pub(super) struct Undo<'a, 'f> {
+    fleet: &'f Fleet,
     snapshot: &'a Snapshot,
     group: &'a Group,
     pub(super) latest: &'a Release,
-    operator: &'a Operator,
+    has_owner_key: bool,
 }
 
-/// Rolls a destination back, and returns the new order.
-pub async fn roll_back(
-    fleet: &Rc<Fleet>,
+pub(super) fn plan_rollback<'a>(
+    fleet: &Fleet,
+    snapshot: &'a Snapshot,
     request: &RollbackRequest,
     operator: &Operator,
-) -> Result<OrderId, OrderError> {
-    let local = orders::writable_member(fleet).await?;
-    let snapshot = Snapshot::current(fleet);
-    let choices = Choices::at(&snapshot, &request.path)?;
+) -> Result<Plan<'a>, OrderError> {
+    let local = fleet.cluster.member()?;
+    let choices = Choices::at(snapshot, &request.path)?;
     let wanted = request.release.as_deref().map(str::trim);
     let group = match &request.selector {
         None => {
@@ -45,37 +42,46 @@ pub async fn roll_back(
         }
         Some(selector) => {
             let exact = choices.with_selector(selector)?;
-            let is_followed =
-                exact.is_some_and(|it| !snapshot.catalog.verdicts(it, snapshot.now_ms).is_empty());
-            let is_active = exact.is_some_and(|it| it.record.desired().is_some());
-            if !is_followed
-                && !is_active
-                && let Some(part) = Part::find(&local, &snapshot, &choices, selector)
+            if exact.is_none_or(|group| gives_way(snapshot, group))
+                && let Some(part) = Part::find(&local, snapshot, &choices, selector)
             {
                 check_seen(&part.group.record, request.order, None)?;
-                return Undo::new(fleet, &snapshot, part.group, operator)?.for_part(part, wanted).await;
+                return Undo::new(fleet, snapshot, part.group, operator)?.for_part(part, wanted);
             }
             exact.ok_or_else(|| choices.unknown(selector))?
         }
     };
     check_seen(&group.record, request.order, None)?;
-    let undo = Undo::new(fleet, &snapshot, group, operator)?;
+    let undo = Undo::new(fleet, snapshot, group, operator)?;
     let Some(wanted) = wanted else {
         undo.refuse_repeat()?;
-        return undo.return_to(snapshot.catalog.previous(group).as_ref()).await;
+        return undo.return_to(snapshot.catalog.previous(group).as_ref());
     };
     let target = undo.find(wanted)?;
     if undo.is_in_force(&target) {
-        return Ok(target.id);
+        let summary = format!("{} is in force already", label(&target));
+        return Ok(Plan { order: Some(target.id), ..Plan::new(group, summary, Vec::new()) });
     }
     undo.check_followed()?;
-    undo.deliver(&target).await
+    undo.deliver(&target)
 }
 
-/// Rolls the order `id` back to the release before it, and returns the new order.
-pub async fn revert(fleet: &Rc<Fleet>, id: OrderId, operator: &Operator) -> Result<OrderId, OrderError> {
-    orders::writable_member(fleet).await?;
-    let snapshot = Snapshot::current(fleet);
+/// Whether the selector of a group means only some sites of another group, which they follow. That holds for named sites and
+/// for an earlier rollback, whose own precedence would be too low to take the sites out of a later candidate.
+fn gives_way(snapshot: &Snapshot, group: &Group) -> bool {
+    let record = &group.record;
+    let is_exception =
+        lists_names(&record.selector) || record.desired().is_none_or(|it| it.order.restored().is_some());
+    is_exception && snapshot.catalog.verdicts(group, snapshot.now_ms).is_empty()
+}
+
+/// Plans the rollback of the order `id` to the release before it.
+pub(super) fn plan_revert<'a>(
+    fleet: &Fleet,
+    snapshot: &'a Snapshot,
+    id: OrderId,
+    operator: &Operator,
+) -> Result<Plan<'a>, OrderError> {
     let catalog = &snapshot.catalog;
     let Some(ledger) = catalog.order(id) else {
         fleet.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
@@ -84,9 +90,7 @@ pub async fn revert(fleet: &Rc<Fleet>, id: OrderId, operator: &Operator) -> Resu
         )));
     };
     if let Some(group) = catalog.reverted_group(ledger) {
-        return Undo::new(fleet, &snapshot, group, operator)?
-            .return_to(catalog.previous(group).as_ref())
-            .await;
+        return Undo::new(fleet, snapshot, group, operator)?.return_to(catalog.previous(group).as_ref());
     }
     if orders::is_in_force(fleet, id)
         && let Some((group, _)) = catalog.release(id)
@@ -96,8 +100,17 @@ pub async fn revert(fleet: &Rc<Fleet>, id: OrderId, operator: &Operator) -> Resu
             command(catalog, group, "rollback")
         )));
     }
-    // Each site refuses the exchange by itself if it has another release.
-    submit(fleet, exchange_order(fleet, ledger)?, operator).await
+    // Each site refuses the revert by itself if it has another release.
+    let order = revert_order(fleet, snapshot, ledger)?;
+    let group =
+        catalog.groups().iter().find(|group| Some(&group.record.path) == ledger.release_path().as_ref());
+    let group = group.ok_or(OrderError::Unknown(id))?;
+    Ok(Plan::new(group, REVERT_SUMMARY.to_owned(), vec![Operation::Replace(Box::new(order), Vec::new())]))
+}
+
+fn revert_order(fleet: &Fleet, snapshot: &Snapshot, ledger: &Ledger) -> Result<Order, OrderError> {
+    let order = snapshot.catalog.revert_order(ledger, &orders::progress(fleet, ledger.id));
+    order.ok_or_else(|| OrderError::Finished(format!("no receiver has the release of order {}", ledger.id)))
 }
 
 /// Some of the sites that follow one group.
@@ -122,24 +135,24 @@ impl<'a> Part<'a> {
     }
 }
 
-impl<'a> Undo<'a> {
+impl<'a, 'f> Undo<'a, 'f> {
     pub(super) fn new(
-        fleet: &'a Rc<Fleet>,
+        fleet: &'f Fleet,
         snapshot: &'a Snapshot,
         group: &'a Group,
-        operator: &'a Operator,
+        operator: &Operator,
     ) -> Result<Self, OrderError> {
         let latest = group.record.latest().ok_or_else(|| unknown_path(&group.record.path))?;
-        Ok(Self { fleet, snapshot, group, latest, operator })
+        Ok(Self { fleet, snapshot, group, latest, has_owner_key: operator.owner_key.is_some() })
     }
 
     /// Rolls back to `target`. Without one, each site exchanges its tree for the one before.
-    async fn return_to(&self, target: Option<&Release>) -> Result<OrderId, OrderError> {
+    fn return_to(&self, target: Option<&Release>) -> Result<Plan<'a>, OrderError> {
         self.check_followed()?;
         if let Some(target) = target
-            && let Some(id) = self.try_rollback(target).await?
+            && let Some(plan) = self.try_delivery(target)?
         {
-            return Ok(id);
+            return Ok(plan);
         }
         let ledger = self.snapshot.catalog.order(self.latest.id).ok_or_else(|| {
             OrderError::Conflict(format!(
@@ -147,38 +160,57 @@ impl<'a> Undo<'a> {
                 label(self.latest)
             ))
         })?;
-        let mut exchange = exchange_order(self.fleet, ledger)?;
-        exchange.receivers.retain(|site| !self.snapshot.catalog.is_taken(self.group, self.latest, site));
-        self.replace(exchange).await
+        let mut revert = revert_order(self.fleet, self.snapshot, ledger)?;
+        revert.receivers.retain(|site| !self.snapshot.catalog.is_taken(self.group, self.latest, site));
+        Ok(Plan::new(self.group, REVERT_SUMMARY.to_owned(), vec![self.replacement(revert)?]))
     }
 
-    /// Returns `None` if no order can deliver `target` again, so that only an exchange works.
-    pub(super) async fn try_rollback(&self, target: &Release) -> Result<Option<OrderId>, OrderError> {
-        match self.deliver(target).await {
+    /// Returns `None` if no order can deliver `target` again, so that only a revert works.
+    pub(super) fn try_delivery(&self, target: &Release) -> Result<Option<Plan<'a>>, OrderError> {
+        match self.deliver(target) {
             Err(OrderError::Unsupported(_)) => Ok(None),
             result => result.map(Some),
         }
     }
 
-    /// A return from a candidate to the stable release is an abort, which leaves the other sites alone.
-    async fn deliver(&self, target: &Release) -> Result<OrderId, OrderError> {
-        let Self { fleet, snapshot, group, .. } = *self;
-        let stable = group
+    fn deliver(&self, target: &Release) -> Result<Plan<'a>, OrderError> {
+        let Self { snapshot, group, .. } = *self;
+        let mut summary = format!("{} is the stable release", label(target));
+        summary.extend(
+            group.record.candidate.as_ref().map(|it| format!(", and {} is aborted", label(&it.release))),
+        );
+        let mut plan = Plan::new(group, summary, Vec::new());
+        plan.subjects.push(target.id);
+        // A return from a candidate to the stable release is an abort, which leaves the other sites alone.
+        if let Some(stable) = &group.record.stable
+            && stable.id < self.latest.id
+            && stable.has_tree_of(target)
+            && group.author == snapshot.name
+            && self.keeps_stable_order()
+        {
+            plan.order = Some(stable.id);
+            plan.operations.push(Operation::Change(group, Command::Abort));
+        } else {
+            plan.operations.push(self.replacement(self.order_for(target)?)?);
+        }
+        Ok(plan)
+    }
+
+    /// Whether the stable release's own order can take the sites back.
+    pub(super) fn keeps_stable_order(&self) -> bool {
+        let carrier = self
+            .group
             .record
             .stable
             .as_ref()
-            .filter(|stable| stable.id < self.latest.id && stable.has_tree_of(target));
-        if let Some(stable) = stable
-            && group.author == snapshot.name
-            && keeps_stable_order(snapshot, group)
-        {
-            return note_abort(fleet, group, self.operator).await.map(|()| stable.id);
-        }
-        self.replace(self.order_for(target)?).await
+            .and_then(|stable| self.snapshot.catalog.carrier(self.group, stable));
+        let is_delivering =
+            carrier.is_some_and(|ledger| ledger.keeps_parts() && ledger.terms.intent == Intent::Run);
+        is_delivering && self.group.origin == Origin::Stored
     }
 
     /// Gives some sites a release of their own, which lasts until the next one of their group.
-    async fn for_part(&self, part: Part<'_>, wanted: Option<&str>) -> Result<OrderId, OrderError> {
+    fn for_part(&self, part: Part<'_>, wanted: Option<&str>) -> Result<Plan<'a>, OrderError> {
         self.check_authority()?;
         let target = match wanted {
             Some(wanted) => self.find(wanted)?,
@@ -189,11 +221,18 @@ impl<'a> Undo<'a> {
                 self.snapshot.catalog.previous(self.group).ok_or_else(none)?
             }
         };
+        let summary = format!(
+            "{} is the release of {} until the next one for {}",
+            label(&target),
+            part.selector,
+            self.group.record.selector
+        );
         let mut order = Order { receivers: part.sites, ..self.order_for(&target)? };
         if let Kind::Rollback(rollback) = &mut order.kind {
             rollback.to = part.selector;
         }
-        submit(self.fleet, order, self.operator).await
+        let operations = vec![Operation::Replace(Box::new(order), Vec::new())];
+        Ok(Plan { subjects: vec![target.id], ..Plan::new(self.group, summary, operations) })
     }
 
     fn order_for(&self, target: &Release) -> Result<Order, OrderError> {
@@ -267,8 +306,7 @@ impl<'a> Undo<'a> {
 
     pub(super) fn check_authority(&self) -> Result<(), OrderError> {
         let author = &self.group.author;
-        if self.open_orders().is_empty() || *author == self.snapshot.name || self.operator.owner_key.is_some()
-        {
+        if self.open_orders().is_empty() || *author == self.snapshot.name || self.has_owner_key {
             return Ok(());
         }
         Err(OrderError::Denied(vec![format!(
@@ -284,44 +322,15 @@ impl<'a> Undo<'a> {
         carriers.filter(|ledger| ledger.is_open()).map(|ledger| ledger.id).collect()
     }
 
-    /// Records `order` before it cancels the ones that it replaces, so that a refusal changes nothing.
-    async fn replace(&self, order: Order) -> Result<OrderId, OrderError> {
+    /// Puts `order` in the place of the group's open orders.
+    fn replacement(&self, order: Order) -> Result<Operation<'a>, OrderError> {
         self.check_authority()?;
         let mut replaced = self.open_orders();
-        // An exchange undoes only one switch, so the stable release stays if that was a candidate's.
+        // A revert undoes only one switch, so the stable release stays if that was a candidate's.
         replaced.retain(|id| order.reverted().is_none() || *id == self.latest.id);
-        let id = submit(self.fleet, order, self.operator).await?;
-        if replaced.is_empty() || has_failed_everywhere(self.fleet, id).await {
-            return Ok(id);
-        }
-        for earlier in replaced {
-            self.cancel(earlier).await.map_err(|error| {
-                OrderError::InDoubt(format!(
-                    "order {id} rolls the release back, but order {earlier} must still be cancelled: {error}"
-                ))
-            })?;
-        }
-        Ok(id)
-    }
-
-    pub(super) async fn cancel(&self, id: OrderId) -> Result<(), OrderError> {
-        let owner_key =
-            if self.group.author == self.snapshot.name { None } else { self.operator.owner_key.as_ref() };
-        match orders::change(self.fleet, id, owner_key, |terms| terms.intent = Intent::Cancel).await {
-            Err(OrderError::Finished(_)) => Ok(()),
-            result => result,
-        }
+        Ok(Operation::Replace(Box::new(order), replaced))
     }
 }
 
-pub(super) async fn submit(
-    fleet: &Rc<Fleet>,
-    mut order: Order,
-    operator: &Operator,
-) -> Result<OrderId, OrderError> {
-    let roster = fleet.cluster.member()?.roster();
-    order.receivers.retain(|name| roster.by_name(name).is_some());
-    Ok(super::submit(fleet, order, None, Some(&operator.name)).await?.id)
-}
-
+const REVERT_SUMMARY: &str = "each site returns to its own earlier tree, if it has one";
 const CHOICES_MAX: usize = 5;

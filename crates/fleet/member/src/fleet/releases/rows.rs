@@ -7,7 +7,7 @@ use dwcp_orchestration::order::{End, OrderId, Progress};
 use dwcp_orchestration::release::{Advice, Condition, Group, Release, Tree, Trees, Verdict};
 
 use super::store::Snapshot;
-use super::words::{command, label, shell_word, unnamed};
+use super::words::{TreeNames, command, label, shell_word};
 use crate::fleet::{Fleet, orders};
 use crate::ports::SILENT_AFTER;
 
@@ -15,8 +15,7 @@ use crate::ports::SILENT_AFTER;
 pub(super) struct View<'a> {
     fleet: &'a Fleet,
     snapshot: &'a Snapshot,
-    /// The releases by which trees are named: the group's own, and then those of the others at its path.
-    releases: Vec<&'a Release>,
+    names: TreeNames<'a>,
     /// The orders in which sites are unfinished, and those for which they wait.
     deliveries: BTreeMap<OrderId, Delivery>,
     ages: BTreeMap<String, Duration>,
@@ -56,11 +55,10 @@ impl<'a> View<'a> {
                 deliveries.entry(earlier).or_insert_with_key(read);
             }
         }
-        let others = snapshot.catalog.groups().iter().rev().filter(|it| it.record.path == group.record.path);
         Self {
             fleet,
             snapshot,
-            releases: [group].into_iter().chain(others).flat_map(|it| it.record.releases()).collect(),
+            names: TreeNames::new(&snapshot.catalog, group),
             deliveries,
             ages: fleet.gossip.ages(),
             clock_offsets: fleet.gossip.clock_offsets(),
@@ -81,13 +79,13 @@ impl<'a> View<'a> {
                 Condition::Withdrawn | Condition::Held | Condition::Undelivered => SiteState::Blocked,
             },
             reachable: self.is_reachable(verdict.site),
-            has: verdict.trees.runs.as_ref().and_then(|tree| self.name_of(tree)),
+            has: verdict.trees.runs.as_ref().and_then(|tree| self.names.of(tree)),
             reason: self.reason(verdict),
             hook_output: self.failed_end(verdict).and_then(|end| end.report.hook_output),
             command: verdict.advice.map(|advice| self.command(verdict, advice)),
             on_stable: verdict.is_on_schedule,
             held: verdict.held_at_ms.is_some(),
-            keeps: kept.filter_map(|tree| self.name_of(&tree)).collect(),
+            keeps: kept.filter_map(|tree| self.names.of(&tree)).collect(),
         };
         if self.duplicates.contains(&site.name) {
             site.state = SiteState::Blocked;
@@ -109,7 +107,7 @@ impl<'a> View<'a> {
             name: name.to_owned(),
             state: SiteState::Blocked,
             reachable: self.is_reachable(name),
-            has: trees.runs.as_ref().and_then(|tree| self.name_of(tree)),
+            has: trees.runs.as_ref().and_then(|tree| self.names.of(tree)),
             reason: Some("no release selects it any more; check its labels".to_owned()),
             hook_output: None,
             command: Some("dwcp cluster list".to_owned()),
@@ -133,6 +131,12 @@ impl<'a> View<'a> {
                 offset_ms.unsigned_abs() / 1000
             ));
         }
+        if site.state == SiteState::Blocked && verdict.trees.runs_tree_of(verdict.offer.release) {
+            return Some(format!(
+                "{}; it runs this tree, but has not verified it yet",
+                site.reason.as_ref()?
+            ));
+        }
         if site.reachable { self.running_hook(&verdict.trees) } else { None }
     }
 
@@ -143,7 +147,7 @@ impl<'a> View<'a> {
             .filter(|tree| trees.switching == Some(tree.order) && trees.has_hook == Some(true))?;
         Some(format!(
             "its hook is still running for {}, until it ends or reaches its time limit",
-            self.name_of(tree)?
+            self.names.of(tree)?
         ))
     }
 
@@ -244,23 +248,6 @@ impl<'a> View<'a> {
         earlier.is_some_and(|part| {
             part.state.is_final() || matches!(part.state, OrderPartState::Pending | OrderPartState::Running)
         })
-    }
-
-    /// A tree has the name of its order unless its content differs, or else that of any release with its content.
-    fn name_of(&self, tree: &Tree) -> Option<String> {
-        let digest = tree.digest.as_deref();
-        let fits = |other: Option<&str>| digest.zip(other).is_none_or(|(own, other)| own == other);
-        let own = self.releases.iter().find(|it| it.id == tree.order && fits(it.digest()));
-        let equal = self.releases.iter().filter(|it| digest.is_some() && it.digest() == digest);
-        let archived =
-            || self.snapshot.catalog.order(tree.order).filter(|it| fits(it.digest()))?.order.release_name();
-        let name = own
-            .into_iter()
-            .chain(equal)
-            .find_map(|release| release.name())
-            .or_else(archived)
-            .map(str::to_owned);
-        name.or_else(|| (tree.order > 0 || digest.is_some()).then(|| unnamed(tree.order, digest)))
     }
 }
 

@@ -98,7 +98,7 @@ impl<'a> Steps<'a> {
                 self.exchange(&self.return_request(&fallback.tree())).await?.map_err(|_| Stop::NotBegun)?;
                 let end = self.failed_hook(End::done(0), "has failed before a restart");
                 fleet.orders.book_mut().trees_mut(&self.path).handle_hook(ledger.id, &end);
-                self.go_back(Returning { end, fallback: fallback.clone() }).await
+                self.go_back(Returning { end, fallback: fallback.clone(), is_chosen: false }).await
             }
             _ => self.go_forward().await,
         }
@@ -133,7 +133,7 @@ impl<'a> Steps<'a> {
             return Ok(end);
         }
         let Some(fallback) = fallback else { return Ok(end) };
-        let returning = Returning { end, fallback };
+        let returning = Returning { end, fallback, is_chosen: false };
         fleet.orders.book_mut().own.returning.insert(ledger.id, returning.clone());
         // The write keeps the hook's output across a restart. The return does not depend on it, and must happen even if
         // the release has filled the disk.
@@ -204,9 +204,9 @@ impl<'a> Steps<'a> {
 
     async fn go_back(&self, returning: Returning) -> Result<End, Stop> {
         let Self { fleet, path, .. } = self;
-        let Returning { mut end, fallback } = returning;
+        let Returning { mut end, fallback, is_chosen } = returning;
         let mut targets = fleet.orders.book().trees(path).return_targets();
-        targets.retain(|target| target.digest != fallback.tree().digest);
+        targets.retain(|target| !is_chosen && target.digest != fallback.tree().digest);
         targets.insert(0, fallback.tree());
         let request = |tree: &Tree| self.return_request(tree);
         let failure = end.error.take().unwrap_or_default();

@@ -81,21 +81,43 @@ impl Snapshot {
     }
 }
 
-/// Applies an operator's event to the record that the operator has `seen`, and returns the new record.
-pub(super) async fn apply(fleet: &Fleet, seen: &Group, event: Event<'_>) -> Result<Record, OrderError> {
-    let path = shell_word(&seen.record.path);
-    if seen.author != fleet.orders.book().name {
-        let fix = match seen.author.as_str() {
-            "" => "it has left the cluster, so send a new release, or run `dwcp cluster purge`".to_owned(),
-            author => format!("run the command on {author}"),
-        };
-        return Err(OrderError::Denied(vec![format!(
-            "only the author of the release at {path} can change it: {fix}"
-        )]));
+/// A check that runs directly before each attempt at an action's first write.
+pub(super) type Guard<'a> = &'a dyn Fn() -> Result<(), OrderError>;
+
+pub(super) const UNGUARDED: Guard<'static> = &|| Ok(());
+
+/// Refuses a change to the record of another member.
+fn check_author(snapshot: &Snapshot, group: &Group) -> Result<(), OrderError> {
+    let fix = match group.author.as_str() {
+        author if author == snapshot.name => return Ok(()),
+        "" => "it has left the cluster, so send a new release, or run `dwcp cluster purge`".to_owned(),
+        author => format!("run the command on {author}"),
+    };
+    let path = shell_word(&group.record.path);
+    Err(OrderError::Denied(vec![format!("only the author of the release at {path} can change it: {fix}")]))
+}
+
+/// A group's record after an operator's event.
+pub(super) fn applied(snapshot: &Snapshot, group: &Group, event: Event<'_>) -> Result<Record, OrderError> {
+    check_author(snapshot, group)?;
+    let mut record = group.record.clone();
+    match record.apply(event, snapshot.now_ms) {
+        Ok(()) => Ok(record),
+        Err(refusal) => Err(OrderError::Conflict(format!("{}: {refusal}", shell_word(&record.path)))),
     }
+}
+
+/// Writes an operator's event to this node's record, which the operator has `seen`.
+pub(super) async fn apply(
+    fleet: &Fleet,
+    seen: &Group,
+    event: Event<'_>,
+    guard: Guard<'_>,
+) -> Result<(), OrderError> {
     let wave = |record: &Record| record.candidate.as_ref().map(|it| (it.wave, it.failures()));
     for _ in 0..ATTEMPTS_MAX {
         let local = orders::writable_member(fleet).await?;
+        guard()?;
         let snapshot = Snapshot::current(fleet);
         // The event must not reach a later release, and a promotion must not cover a new wave or a new failure.
         let is_as_seen = |it: &&Group| {
@@ -106,18 +128,14 @@ pub(super) async fn apply(fleet: &Fleet, seen: &Group, event: Event<'_>) -> Resu
         let Some(group) = snapshot.catalog.group(&snapshot.name, &seen.record).filter(is_as_seen) else {
             break;
         };
-        let mut record = group.record.clone();
-        record
-            .apply(event, snapshot.now_ms)
-            .map_err(|refusal| OrderError::Conflict(format!("{path}: {refusal}")))?;
-        let update = snapshot.catalog.update(&snapshot.name, record);
-        let Some(write) = snapshot.write_of(&local, &update) else { return Ok(update.record) };
+        let update = snapshot.catalog.update(&snapshot.name, applied(&snapshot, group, event)?);
+        let Some(write) = snapshot.write_of(&local, &update) else { return Ok(()) };
         match local.write_records(write).await {
             Err(WriteError::Conflict) => continue,
             result => result?,
         };
         orders::refresh(fleet, &local);
-        return Ok(update.record);
+        return Ok(());
     }
     Err(changed_meanwhile(&seen.record.path))
 }

@@ -2,10 +2,10 @@
 use std::rc::Rc;
 
 use dwcp_cluster::RecordWrite;
-use dwcp_orchestration::order::Order;
+use dwcp_orchestration::order::{Order, OrderId};
 use dwcp_orchestration::release::Release;
 
-use super::store::{Snapshot, changed_meanwhile};
+use super::store::{Guard, Snapshot, changed_meanwhile};
 use super::words::{command, shell_word};
 use crate::fleet::Fleet;
 use crate::fleet::orders::{self, OrderError, Prepared, Submitted};
@@ -41,6 +41,25 @@ pub(crate) async fn submit(
     let provenance = Provenance { operator, stamp };
     orders::record(fleet, key, &order, |local, write| add_record(fleet, local, &order, &provenance, write))
         .await
+}
+
+/// Records a rollback or a revert. Asking its sites takes time, so `guard` runs afterwards.
+pub(super) async fn submit_rollback(
+    fleet: &Rc<Fleet>,
+    mut order: Order,
+    operator: &str,
+    guard: Guard<'_>,
+) -> Result<OrderId, OrderError> {
+    let roster = fleet.cluster.member()?.roster();
+    order.receivers.retain(|name| roster.by_name(name).is_some());
+    orders::begin_submission(fleet, &order, None).await?;
+    let order = orders::prepare(fleet, order).await?.order;
+    let provenance = Provenance { operator: Some(operator), stamp: None };
+    let accompany = |local: &LocalMember, write: &mut RecordWrite| {
+        guard()?;
+        add_record(fleet, local, &order, &provenance, write)
+    };
+    Ok(orders::record(fleet, None, &order, accompany).await?.id)
 }
 
 /// Records the next version of a watched release.

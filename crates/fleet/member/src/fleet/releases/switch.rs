@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dwcp_orchestration::order::{End, Ledger, OrderId, Outcome, State};
-use dwcp_orchestration::release::{Fallback, Origin};
+use dwcp_orchestration::release::{Fallback, Origin, Tree};
 
 use super::holds::{Hold, known_hold};
 use super::site::{Assigned, assigned_here};
@@ -59,20 +59,56 @@ pub(crate) fn begin_switch(fleet: &Rc<Fleet>, ledger: &Ledger, assigned: Option<
 /// Starts the return from the given-up candidate of the order `id` to an earlier tree, for a site at which the stable release
 /// has failed. It takes the same steps as the return after a failed hook.
 pub(super) fn begin_return(fleet: &Rc<Fleet>, path: &str, id: OrderId, pinned: Vec<String>) {
-    let now_ms = fleet.now().unix_ms;
-    let ledger = fleet.orders.ledger(id);
-    let mut book = fleet.orders.book_mut();
-    let end =
-        ledger.as_ref().and_then(|ledger| book.own.ends.get(&id).or(ledger.ends.get(&book.name))).cloned();
-    let trees = book.trees_mut(path);
-    trees.abandoned = Some(id);
+    let target = {
+        let mut book = fleet.orders.book_mut();
+        let trees = book.trees_mut(path);
+        trees.abandoned = Some(id);
+        trees.return_targets().into_iter().next()
+    };
     fleet.orders.notify();
-    let Some((ledger, target)) = ledger.zip(trees.return_targets().into_iter().next()) else { return };
-    trees.switching = Some(id);
+    if let Some(target) = target {
+        leave(fleet, id, pinned, |end| Returning { end, fallback: Fallback::from(target), is_chosen: false });
+    }
+}
+
+/// Starts the return to the kept tree of a rollback or an abort whose part waits for disk space. The release that the site
+/// leaves may be what has filled the disk, and a return needs no free block. The part verifies the tree once there is space.
+/// Returns whether the return has started.
+pub(crate) fn return_without_space(fleet: &Rc<Fleet>, ledger: &Ledger, assigned: Option<&Assigned>) -> bool {
+    let trees = fleet.orders.book().trees(&ledger.release_path().unwrap_or_default());
+    let (Some(current), Some(digest)) = (&trees.runs, ledger.digest()) else { return false };
+    // Only a rollback, or the stable release after an abort, has a tree that is older than the current one.
+    let is_earlier = ledger.order.restored().is_some() || ledger.id < current.order;
+    let is_kept = trees.kept.iter().any(|kept| kept == digest) && current.digest.as_deref() != Some(digest);
+    if !is_earlier
+        || !is_kept
+        || !is_due(fleet, ledger, assigned)
+        || fleet.orders.releases().returns_to_failure(&trees, ledger)
+    {
+        return false;
+    }
+    let fallback = Fallback::Worked(Tree { order: ledger.id, digest: Some(digest.to_owned()) });
+    let pinned = assigned.map(|it| it.pinned.clone()).unwrap_or_default();
+    leave(fleet, current.order, pinned, |end| Returning { end, fallback, is_chosen: true })
+}
+
+/// Starts a return from the release of the order `id`, unless this node no longer knows that order.
+fn leave(
+    fleet: &Rc<Fleet>,
+    id: OrderId,
+    pinned: Vec<String>,
+    returning: impl FnOnce(End) -> Returning,
+) -> bool {
+    let Some(ledger) = fleet.orders.ledger(id) else { return false };
+    let now_ms = fleet.now().unix_ms;
+    let mut book = fleet.orders.book_mut();
+    let end = book.own.ends.get(&id).or(ledger.ends.get(&book.name)).cloned();
     let end = end.unwrap_or_else(|| End::new(Outcome::Failed, now_ms, "the release was given up"));
-    book.own.returning.insert(id, Returning { end, fallback: Fallback::from(target) });
+    book.trees_mut(&ledger.release_path().unwrap_or_default()).switching = Some(id);
+    book.own.returning.insert(id, returning(end));
     book.own.switches.insert(id, Switch { pinned, ..journal_entry(&ledger, now_ms) });
     spawn(fleet, id, true);
+    true
 }
 
 /// Continues the switches that a restart has interrupted.

@@ -1,9 +1,10 @@
-//! Tells which releases are halted, and which sites need an operator. As with orders, a site reports on itself, and the
+//! Tells which releases are halted or will be held, and which sites need an operator. As with orders, a site reports on itself, and the
 //! author on all sites.
 use dwcp_orchestration::release::{Condition, HaltCause};
 use dwcp_outcome::CauseKind;
 
-use super::words::{label, listed};
+use super::view::outlasting_hold;
+use super::words::{command, label, listed};
 use crate::fleet::Fleet;
 use crate::ports::{Trouble, Work};
 
@@ -27,6 +28,12 @@ pub(crate) fn add_blocked(fleet: &Fleet, blocked: &mut Vec<Trouble>) {
             let message = format!("release {name} at {path} is halted: {reason} {}", listed(&halt.sites));
             blocked.push(Work::Release.trouble(kind, message));
             halting_sites.extend(halt.sites.iter().map(String::as_str));
+        }
+        if is_author && outlasting_hold(&catalog, group).is_some() {
+            let unhold = command(&catalog, group, "unhold");
+            let message =
+                format!("an operator holds the waves of the next release at {path}, until `{unhold}`");
+            blocked.push(Work::Release.trouble(CauseKind::Paused, message));
         }
         let reported = group.sites.iter().filter(|site| is_author || **site == own_name);
         for site in reported.filter(|site| !halting_sites.contains(&site.as_str())) {

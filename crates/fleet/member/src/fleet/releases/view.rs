@@ -1,7 +1,9 @@
 //! Lists each destination with the state of its sites. It makes no calls to other members.
 
-use dwcp_api::{ReleaseDestination, ReleaseList, ReleaseSite, ReleaseSiteState as SiteState, ReleaseState};
-use dwcp_orchestration::release::{Group, Origin, Release};
+use dwcp_api::{
+    ReleaseDestination, ReleaseList, ReleaseSite, ReleaseSiteState as SiteState, ReleaseState, Timestamp,
+};
+use dwcp_orchestration::release::{Catalog, Group, Origin, Release};
 use dwcp_outcome::text::clean;
 
 use super::notice::notice;
@@ -62,7 +64,17 @@ fn destination(fleet: &Fleet, snapshot: &Snapshot, group: &Group) -> Option<Rele
     let failed = if group.origin == Origin::Once { None } else { record.failed() };
     let is_in_force = group.origin != Origin::Once && record.desired().is_some();
     let unselected: Vec<_> = if is_in_force { catalog.unselected(group).collect() } else { Vec::new() };
-    if verdicts.is_empty() && unselected.is_empty() && !is_halt_alone && !failed.is_some_and(is_newest) {
+    // A hold outlasts its release, and would stop the next one.
+    let is_held = |site: &&String| catalog.holders(&record.path, site).any(|holder| holder.is(group));
+    let held_sites: Vec<String> = record.holds.keys().filter(is_held).cloned().collect();
+    let has_hidden_hold = outlasting_hold(catalog, group).is_some()
+        || held_sites.iter().any(|site| catalog.offers(&record.path, site).is_empty());
+    if verdicts.is_empty()
+        && unselected.is_empty()
+        && !is_halt_alone
+        && !has_hidden_hold
+        && !failed.is_some_and(is_newest)
+    {
         return None;
     }
     let desired = record.releases().next()?;
@@ -90,9 +102,21 @@ fn destination(fleet: &Fleet, snapshot: &Snapshot, group: &Group) -> Option<Rele
         sites_current: sites.iter().filter(|site| site.state == SiteState::Current).count() as u64,
         sites,
         history: earlier.map(|release| describe(fleet, group, release)).collect(),
+        next_held_at: outlasting_hold(catalog, group).map(Timestamp::from_unix_ms),
+        held_sites,
         failed: failed.map(|release| describe(fleet, group, release)),
         unselected: unselected.into_iter().map(|(name, trees)| view.unselected_site(name, trees)).collect(),
     })
+}
+
+/// Since when an operator holds the waves of a group that has no candidate.
+pub(super) fn outlasting_hold(catalog: &Catalog, group: &Group) -> Option<u64> {
+    let record = &group.record;
+    // The member that has taken the record over has copied its hold, and cannot end it in the original.
+    let is_successor = |other: &Group| !other.is(group) && other.record.selector == record.selector;
+    let is_taken_over = (record.desired().is_none() || group.author.is_empty())
+        && catalog.active_at(&record.path).any(is_successor);
+    if is_taken_over { None } else { record.waves_held_at_ms }
 }
 
 fn destination_notice(
@@ -104,6 +128,12 @@ fn destination_notice(
     let catalog = &snapshot.catalog;
     if let Some(finding) = fleet.cluster.member().ok().and_then(|local| local.replica.outdated()) {
         return Some(finding.detail);
+    }
+    if outlasting_hold(catalog, group).is_some() {
+        return Some(format!(
+            "an operator holds the waves of the next release, until `{}`",
+            command(catalog, group, "unhold")
+        ));
     }
     if group.record.desired().is_none() {
         let remove = if group.author.is_empty() {
@@ -132,12 +162,6 @@ fn destination_notice(
         return Some(format!("no order delivers the release to new sites any more; {fix}"));
     };
     let undone = desired.order.undone().and_then(|id| group.record.history.iter().find(|it| it.id == id));
-    if group.record.candidate.is_none() && group.record.are_waves_held() {
-        return Some(format!(
-            "an operator holds the waves of the next release, until `{}`",
-            command(catalog, group, "unhold")
-        ));
-    }
     if undone.or(group.record.aborted()).is_some_and(|release| release.order.watched().is_some()) {
         return Some("the rollback has ended the watch of the source; repeat the command with --watch to start it again".into());
     }

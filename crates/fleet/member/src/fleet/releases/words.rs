@@ -1,6 +1,6 @@
-//! Names releases, sites and commands in messages.
+//! Names releases, trees, sites and commands in messages.
 use dwcp_orchestration::order::OrderId;
-use dwcp_orchestration::release::{Catalog, Group, Origin, Release};
+use dwcp_orchestration::release::{Catalog, Group, Origin, Release, Tree};
 use dwcp_outcome::text::clean;
 
 /// A command that an operator can paste, such as `dwcp releases abort till/live --to country=fr`.
@@ -49,6 +49,39 @@ pub(super) fn label(release: &Release) -> String {
 
 pub(super) fn unnamed(id: OrderId, digest: Option<&str>) -> String {
     digest.and_then(|digest| digest.get(..LABEL_DIGITS)).map_or_else(|| format!("order {id}"), str::to_owned)
+}
+
+/// Names the trees at one path.
+pub(super) struct TreeNames<'a> {
+    catalog: &'a Catalog,
+    /// The releases whose names apply, the preferred ones first.
+    releases: Vec<&'a Release>,
+}
+
+impl<'a> TreeNames<'a> {
+    pub(super) fn at(catalog: &'a Catalog, path: &str) -> Self {
+        let groups = catalog.groups().iter().rev().filter(|it| it.record.path == path);
+        Self { catalog, releases: groups.flat_map(|it| it.record.releases()).collect() }
+    }
+
+    /// Prefers the names of one group.
+    pub(super) fn new(catalog: &'a Catalog, group: &'a Group) -> Self {
+        let mut names = Self::at(catalog, &group.record.path);
+        names.releases.splice(..0, group.record.releases());
+        names
+    }
+
+    /// A tree has the name of its order unless its content differs, or else that of any release with its content.
+    pub(super) fn of(&self, tree: &Tree) -> Option<String> {
+        let digest = tree.digest.as_deref();
+        let fits = |other: Option<&str>| digest.zip(other).is_none_or(|(own, other)| own == other);
+        let own = self.releases.iter().find(|it| it.id == tree.order && fits(it.digest()));
+        let equal = self.releases.iter().filter(|it| digest.is_some() && it.digest() == digest);
+        let archived = || self.catalog.order(tree.order).filter(|it| fits(it.digest()))?.order.release_name();
+        let name = own.into_iter().chain(equal).find_map(|release| release.name()).or_else(archived);
+        name.map(str::to_owned)
+            .or_else(|| (tree.order > 0 || digest.is_some()).then(|| unnamed(tree.order, digest)))
+    }
 }
 
 /// `lima, lyon, oslo and 4 more`

@@ -71,6 +71,9 @@ pub(crate) struct Returning {
     /// The result of the release's hook.
     pub(crate) end: End,
     pub(crate) fallback: Fallback,
+    /// An operator has chosen that tree, so no other one will do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_chosen: bool,
 }
 
 impl Own {

@@ -64,12 +64,17 @@ async fn monitor(fleet: Rc<Fleet>, id: OrderId) {
                 continue;
             }
         }
-        let pause = (fleet.elapsed(started) * IDLE_FACTOR).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        let pause = pause_after(fleet.elapsed(started));
         let given_up = runs_given_up(&fleet, id);
         // A site leaves an aborted candidate at once.
         let must_return = || runs_given_up(&fleet, id).is_some_and(|now| Some(now) != given_up);
         let _is_early = fleet.runtime.timeout(pause, fleet.orders.watch().until(must_return)).await;
     }
+}
+
+/// The time until the next check, if the last one has taken this long.
+pub(super) fn pause_after(check: Duration) -> Duration {
+    (check * IDLE_FACTOR).clamp(INTERVAL_MIN, INTERVAL_MAX)
 }
 
 /// The aborted or replaced candidate that this node runs at the path of the order `id`, if any.

@@ -6,6 +6,7 @@ mod claims;
 mod declaration;
 mod holds;
 mod parts;
+mod presence;
 mod recorder;
 mod run;
 mod standby;
@@ -22,6 +23,7 @@ pub(super) fn start(tasks: &mut Tasks) {
     tasks.spawn(drive);
     tasks.spawn(async |fleet, local| recorder::run(fleet, local).await);
     tasks.spawn(async |fleet, _| checks::run(fleet).await);
+    tasks.spawn(async |fleet, _| presence::run(fleet).await);
     tasks.spawn(author::run);
     tasks.spawn(async |fleet, _| holds::run(fleet).await);
     tasks.spawn(async |fleet, _| ask_for_details(fleet).await);

@@ -241,6 +241,10 @@ impl<'a> Parts<'a> {
         if is_receiving && let Some(run) = &mut run {
             observation.result = run.arrival.advance(fleet, &ledger, round.name, assigned, &observation);
             observation.is_ready = run.arrival.is_ready();
+            let is_permitted = observation.denial.is_none() && observation.clearance == Clearance::Granted;
+            if observation.is_disk_full && is_permitted && !run.has_tried_return {
+                run.has_tried_return = releases::return_without_space(fleet, &ledger, assigned);
+            }
         } else if let Some(run) = &mut run {
             run.arrival.handle_known_end(fleet, id);
         }

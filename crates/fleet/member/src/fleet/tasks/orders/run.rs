@@ -37,6 +37,8 @@ pub(super) struct Run {
     banned: BTreeSet<String>,
     /// The path of the previous version. It is derived once, because that searches the archive.
     pub(super) base: OnceLock<Option<String>>,
+    /// Whether the site has tried to return to the kept tree while the part waits for disk space.
+    pub(super) has_tried_return: bool,
     pub(super) arrival: Arrival,
     pub(super) standby: Standby,
 }
@@ -57,6 +59,7 @@ impl Run {
             served_at: None,
             banned: BTreeSet::new(),
             base: OnceLock::new(),
+            has_tried_return: false,
             arrival: Arrival::default(),
             standby: Standby::default(),
         }
