@@ -51,7 +51,10 @@ fn a_halt_comes_first_and_each_site_has_one_state() {
 fn an_action_names_what_the_operator_has_confirmed() {
     let Some(page) = Page::open(&halted(), "operate") else { return };
     let browser = &page.browser;
-    let assert_sent = |route: &str, body: Value| {
+    let assert_sent = |route: &str, mut body: Value| {
+        if route.starts_with("releases/") {
+            body["if_effect"] = json!("f00d");
+        }
         assert_eq!(browser.run("return changes.splice(0)"), json!([[format!("/api/v1/dwcp/{route}"), body]]));
     };
     let change = |action, order| json!({"path": "data/live", "selector": "tier=edge", "action": action, "order": order});
@@ -61,15 +64,13 @@ fn an_action_names_what_the_operator_has_confirmed() {
     browser.run("fleet.releases[0].candidate.wave = 1; Object.assign(fleet.releases[0].desired, {order: 18, name: 'v43'})");
     browser.wait_for("#attention", "Halted: v43");
     browser.wait_for("dialog", "Promote v42");
+    browser.wait_for("dialog .primary", "Promote");
     assert_eq!(browser.run("return document.activeElement.textContent"), "Close");
     browser.run("for (const _ of [1, 2]) document.querySelector('dialog .primary')?.click()");
     browser.wait_for("dialog .result", "Refused\nrun this at <b id=x>paris");
     assert_no_markup(browser);
     browser.press("dialog button", "Close");
-    let mut promote = change("promote", 17);
-    promote["wave"] = json!(2);
-    promote["failures"] = json!(1);
-    assert_sent("releases/change", promote);
+    assert_sent("releases/change", change("promote", 17));
 
     browser.act(".destination", "Abort");
     assert_sent("releases/change", change("abort", 18));
@@ -78,13 +79,10 @@ fn an_action_names_what_the_operator_has_confirmed() {
     let digest = "fd61a03a".repeat(4);
     assert_sent(
         "releases/rollback",
-        json!({"path": "data/live", "selector": "tier=edge", "order": 18, "release": digest}),
+        json!({"path": "data/live", "selector": "tier=edge", "release": digest}),
     );
     browser.act(".sites", "Rerun hook");
-    assert_sent(
-        "releases/repair",
-        json!({"path": "data/live", "order": 18, "sites": "lyon", "action": "hook"}),
-    );
+    assert_sent("releases/repair", json!({"path": "data/live", "sites": "lyon", "action": "hook"}));
     browser.act(".order", "Pause");
     assert_sent("orders/17", json!({"action": "pause"}));
 
@@ -102,23 +100,46 @@ fn an_action_names_what_the_operator_has_confirmed() {
 }
 
 #[test]
-fn a_confirmation_names_the_sites_and_the_deletions() {
+fn a_confirmation_shows_the_effect_that_the_node_has_computed() {
     let Some(page) = Page::open(&halted(), "operate") else { return };
     let browser = &page.browser;
-    // The held site is never among them.
-    for (label, sites, deletions) in [
-        ("Promote", "2 sites: lima, bern.", "Old releases"),
-        ("Hold", "None.", "Nothing"),
-        ("Abort", "2 sites: lyon, oslo.", "Old releases"),
-        ("Roll back to v40", "4 sites: lyon, lima, bern, oslo.", "Old releases"),
-        ("Rerun hook", "1 site: lyon.", "Nothing"),
-        ("Repair all", "Up to 4 sites.", "Nothing. Edited files"),
-    ] {
+    for label in ["Promote", "Hold", "Abort", "Roll back to v40", "Rerun hook", "Repair all"] {
         browser.press(".destination button", label);
-        let impact = browser.texts("dialog[open] dd");
-        assert!(impact[0].starts_with(sites) && impact[1].starts_with(deletions), "{label}: {impact:?}");
+        browser.wait_for("dialog[open] .facts", "");
+        let expected = [
+            "it is done",
+            "lyon, <b id=x>oslo: switch",
+            "Old releases.",
+            "bern: switch later",
+            "rome stays held",
+        ];
+        assert_eq!(browser.texts("dialog[open] dd"), expected, "{label}");
+        assert_no_markup(browser);
         browser.press("dialog[open] button", "Close");
     }
+}
+
+#[test]
+fn a_hold_that_outlasts_its_release_has_a_banner_and_a_button() {
+    let mut fleet = halted();
+    let destination = &mut fleet["releases"][0];
+    for (field, value) in [
+        ("candidate", Value::Null),
+        ("state", json!("ended")),
+        ("sites", json!([])),
+        ("next_held_at", json!("2026-11-21T09:57:00Z")),
+        ("held_sites", json!(["rome"])),
+    ] {
+        destination[field] = value;
+    }
+    let Some(page) = Page::open(&fleet, "operate") else { return };
+    let browser = &page.browser;
+    browser.wait_for("#attention", "Held: the next release at data/live");
+    browser.wait_for("#attention", "Sites that are held at data/live for tier=edge rome");
+    assert_eq!(
+        browser.texts(".destination > header button, .held button"),
+        ["End hold", "End this site's hold"]
+    );
 }
 
 #[test]
@@ -131,12 +152,11 @@ fn the_page_of_a_site_changes_only_that_site() {
     browser.screenshots("site");
     browser.act(".destination", "Hold this site");
     browser.press("button", "Roll this site back to v40");
-    browser.wait_for("dialog", "1 site: lyon.");
+    browser.wait_for("dialog", "Sites that change");
     browser.screenshots("site-rollback");
     browser.confirm("Roll this site back to v40");
-    let hold = json!({"path": "data/live", "order": 17, "sites": "lyon", "action": "hold"});
-    let rollback =
-        json!({"path": "data/live", "order": 17, "selector": "lyon", "release": "fd61a03a".repeat(4)});
+    let hold = json!({"path": "data/live", "sites": "lyon", "action": "hold", "if_effect": "f00d"});
+    let rollback = json!({"path": "data/live", "selector": "lyon", "release": "fd61a03a".repeat(4), "if_effect": "f00d"});
     assert_eq!(browser.run("return changes.map(change => change[1])"), json!([hold, rollback]));
 
     browser.run("location.hash = 'site=rome'");
@@ -242,6 +262,10 @@ const INTERCEPT: &str = "
     const original = fetch;
     window.fetch = async (path, request) => {
       if (request.method === 'GET') return path.endsWith('/fleet') ? Response.json(fleet) : original(path, request);
+      if (path.endsWith('/preview')) return Response.json({
+        summary: 'it is done', deletes: 'Old releases.', notes: ['rome stays held'], token: 'f00d',
+        changes: [{sites: ['lyon', '<b id=x>oslo'], when: 'now', text: 'switch'}, {sites: ['bern'], when: 'pause', text: 'switch later'}],
+      });
       changes.push([path, JSON.parse(request.body)]);
       return Response.json({detail: 'run this at <b id=x>paris'}, {status: 409});
     };";

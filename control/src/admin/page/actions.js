@@ -13,6 +13,8 @@ export function transferActions(transfer) {
 
 /** @param {Api.Order} order */
 export function orderActions(order) {
+  // The card of a release has these actions, with their effects on the sites.
+  if (order.release && order.in_force_for) return [];
   const subject = `order ${order.id} (${order.path} to ${order.into} at ${counted(order.receivers.length, "site")})`;
   return pauseAndCancel(order, subject, action => change("PATCH", `/orders/${order.id}`, { action }));
 }
@@ -24,11 +26,11 @@ export function orderActions(order) {
  */
 function pauseAndCancel(transfer, subject, send) {
   if (hasEnded(transfer)) return [];
-  /** @type {(action: Api.OrderAction, label: string, effect: string) => Action} */
-  const define = (action, label, effect) => ({
+  /** @type {(action: Api.OrderAction, label: string, description: string) => Action} */
+  const define = (action, label, description) => ({
     label,
     question: `Do you want to ${action} ${subject}?`,
-    effect,
+    description,
     isDestructive: action === "cancel",
     perform: () => send(action).then(() => `The node will ${action} it.`),
   });

@@ -18,6 +18,7 @@ export class Refusal extends Error {
   constructor(status, problem) {
     super(problem?.detail ?? problem?.title ?? `HTTP status ${status}`);
     this.status = status;
+    this.type = problem?.type;
   }
 }
 

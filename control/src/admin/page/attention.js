@@ -1,6 +1,6 @@
 // The banners at the top of every tab, with the most urgent first. A green one appears only if there is no other.
 import { element, keyed, withAttributes } from "./dom.js";
-import { between, clauses, counted, destinationName, duration, names, releaseName, time } from "./format.js";
+import { between, clauses, counted, destinationName, duration, names, path, releaseName, spaced, time } from "./format.js";
 import { carries, differs, groupBy, hasEnded, releasesBySite, siteState, toneOf } from "./states.js";
 import { ending, note } from "./widgets.js";
 
@@ -11,6 +11,7 @@ const URGENCY = ["bad", "warning", "active"];
 /** @type {Record<Api.ReleaseHaltCause, string>} */
 const HALT_CAUSES = { hook_failed: "The hook failed at", unreachable: "After the switch began, contact was lost with" };
 const OUTPUTS_MAX = 3;
+const FAILURE_AGE_MS_MAX = 24 * 3600 * 1000;
 
 /** @param {Finding[]} all */
 export function banners(all) {
@@ -25,7 +26,8 @@ export function banners(all) {
 /** @param {Snapshot} snapshot */
 export function findings(snapshot) {
   const { fleet } = snapshot;
-  const all = fleet ? [...ofReleases(fleet), ...ofNode(snapshot), ...ofMembers(fleet), ...ofOrders(fleet)] : [...ofNode(snapshot)];
+  const own = [...ofNode(snapshot), ...ofFailures(snapshot)];
+  const all = fleet ? [...ofReleases(fleet), ...own, ...ofMembers(fleet), ...ofOrders(fleet)] : own;
   return all.sort((first, second) => URGENCY.indexOf(first.tone) - URGENCY.indexOf(second.tone));
 }
 
@@ -41,6 +43,12 @@ function* ofReleases(fleet) {
     if (failed) yield { key: `failed ${name}`, tone: "bad", title: `Failed: ${releaseName(failed)} at ${name}`, detail: ending(failed) };
     yield* listed(`No longer selected at ${name}`, "warning", unselected);
     if (heldAt) yield { key: `hold ${name}`, tone: "warning", title: `Held: ${subject}`, detail: `since ${time(heldAt)}` };
+    if (destination.next_held_at) {
+      const detail = `since ${time(destination.next_held_at)}. No site switches to it until you end the hold.`;
+      yield { key: `hold ${name}`, tone: "warning", title: `Held: the next release at ${name}`, detail };
+    }
+    const heldSites = new Set([...destination.held_sites ?? [], ...destination.sites.filter(site => site.held).map(site => site.name)]);
+    yield* listed(`Sites that are held at ${name}`, "warning", [...heldSites].map(site => ({ name: site })));
     if (destination.state === "advancing") yield { key: `waves ${name}`, tone: "active", title: `Advancing: ${subject}` };
     // These sites do not differ yet, but they will not be ready for their wave.
     const stuck = destination.sites.filter(site => site.on_stable && ["failed", "blocked"].includes(siteState(site)));
@@ -99,6 +107,22 @@ function* ofNode({ health, status, fleet, fleetProblem, datasets }) {
   if (!status.enabled) yield { key: "disabled", tone: "warning", title: "This node is disabled" };
   for (const state of ["unavailable", "degraded"]) {
     yield* listed(`Data sets that are ${state}`, toneOf(state), datasets?.datasets.filter(set => set.state === state) ?? []);
+  }
+}
+
+/** @param {Snapshot} snapshot @returns {Generator<Finding>} */
+function* ofFailures({ status, failedTransfers }) {
+  if (failedTransfers?.length) {
+    const detail = failedTransfers.map(({ id, peer, sources, finished_at: at, error }) =>
+      keyed(id, element("p", `Transfer ${id} (${path(sources[0])}, with ${peer})`, at && ` at ${time(at)}`, error && `: ${error}`)));
+    yield { key: "transfers", tone: "bad", title: `Failed: ${counted(failedTransfers.length, "transfer")}`, detail };
+  }
+  for (const { kind, cause, count, message, failed_at: at } of status.failed ?? []) {
+    // Releases have banners of their own. The list of transfers outlasts a restart, but only a role may read it.
+    const isShownElsewhere = kind === "release" || (kind === "transfer" && failedTransfers && cause.kind !== "deadline_missed");
+    if (isShownElsewhere || !at || Date.now() - Date.parse(at) > FAILURE_AGE_MS_MAX) continue;
+    const detail = clauses(message, `at ${time(at)}`, count > 1 && `${count} times since the node started`);
+    yield { key: `failed ${kind} ${cause.kind}`, tone: "warning", title: `Failed: ${spaced(kind)}`, detail };
   }
 }
 

@@ -1,11 +1,12 @@
 // Offers actions as buttons, asks for confirmation, and shows the node's response. The dialog is outside the part of the
 // document that a refresh changes, so it sends exactly the request that it describes.
-import { Refusal, messageOf } from "./api.js";
+import { Refusal, change, messageOf } from "./api.js";
 import { element, withAttributes } from "./dom.js";
 import { button, facts, note } from "./widgets.js";
 
 /** The window gets this event after the node has answered an action. */
 export const CHANGED_EVENT = "dwcp-changed";
+const EFFECT_CHANGED = "urn:dwcp:problem:effect-changed";
 
 /**
  * The buttons of these actions, if the user may act.
@@ -21,35 +22,75 @@ export function actionButtons(view, actions) {
 }
 
 /** @param {Action} action */
-function openDialog(action) {
+async function openDialog(action) {
   const dialog = withAttributes({ "aria-labelledby": "question" }, document.createElement("dialog"));
+  const description = element("div", element("p", action.description));
   const result = withAttributes({ role: "status" }, element("div"));
   const close = button("Close", event => {
     if (!isRepeated(event)) dialog.close();
   });
-  const confirm = button(action.label, async event => {
-    if (isRepeated(event)) return;
-    confirm.remove();
-    close.focus();
-    result.replaceChildren(note("Waiting for the node…"));
-    result.replaceChildren(await perform(action));
-    // The user may have closed the dialog during a long repair, and must not miss a refusal.
-    if (!dialog.open) show(dialog);
-    dispatchEvent(new Event(CHANGED_EVENT));
-  });
-  confirm.className = action.isDestructive ? "primary destructive" : "primary";
   // The first button gets the focus, so a second press of Enter changes nothing.
-  dialog.append(
-    withAttributes({ id: "question" }, element("h2", action.question)),
-    element("div",
-      element("p", action.effect),
-      action.impact && facts({ "Sites that change": action.impact.sites, "What is deleted": action.impact.deletes })),
-    result,
-    element("div.buttons", close, confirm));
+  const buttons = element("div.buttons", close);
+  dialog.append(withAttributes({ id: "question" }, element("h2", action.question)), description, result, buttons);
   dialog.addEventListener("close", () => {
     if (!dialog.open) dialog.remove();
   });
   show(dialog);
+
+  /** Shows the action's effect, and offers to confirm exactly that. @param {Content} reason Why it is shown again. */
+  async function offer(reason) {
+    /** @type {string | undefined} */
+    let token;
+    if (action.command) {
+      description.replaceChildren(note("Asking the node what would change…"));
+      try {
+        /** @type {Api.ReleaseEffect} */
+        const effect = await change("POST", "/releases/preview", action.command);
+        description.replaceChildren(describe(effect));
+        token = effect.token;
+      } catch (error) {
+        description.replaceChildren();
+        return result.replaceChildren(refusal(messageOf(error)));
+      }
+    }
+    result.replaceChildren(reason ? refusal(reason) : "");
+    const confirm = button(action.label, async event => {
+      if (isRepeated(event)) return;
+      confirm.remove();
+      close.focus();
+      result.replaceChildren(note("Waiting for the node…"));
+      const outcome = await perform(action, token);
+      if (outcome) result.replaceChildren(outcome);
+      else await offer("Nothing was changed, because the effect is no longer the one that you confirmed. The new one is above.");
+      // The user may have closed the dialog during a long repair, and must not miss a refusal.
+      if (!dialog.open) show(dialog);
+      dispatchEvent(new Event(CHANGED_EVENT));
+    });
+    confirm.className = action.isDestructive ? "primary destructive" : "primary";
+    return buttons.append(confirm);
+  }
+  await offer(null);
+}
+
+/** @param {Api.ReleaseEffect} effect */
+function describe({ summary, changes, notes, deletes }) {
+  /** @type {(times: Api.ReleaseChangeTime[]) => HTMLElement[] | null} */
+  const lines = times => {
+    const chosen = changes.filter(({ when }) => times.includes(when));
+    return chosen.length ? chosen.map(({ sites, text }) => element("div", `${sites.join(", ")}: ${text}`)) : null;
+  };
+  return element("div", facts({
+    "Afterwards": summary,
+    "Sites that change": lines(["now", "anyway"]) ?? "None.",
+    "What is deleted": deletes,
+    "Later": lines(["pause", "window", "recovery"]),
+    "Holds and halts": notes.length ? notes.map(text => element("div", text)) : null,
+  }), changes.length > 0 && note("This assumes that every hook succeeds."));
+}
+
+/** @param {Content} reason */
+function refusal(reason) {
+  return element("div.result.bad", element("strong", "Refused"), reason);
 }
 
 /**
@@ -66,14 +107,16 @@ function show(dialog) {
   dialog.showModal();
 }
 
-/** @param {Action} action */
-async function perform(action) {
+/**
+ * Sends the request, and describes its result. That is null if the effect differs from the confirmed one.
+ * @param {Action} action @param {string | undefined} token
+ */
+async function perform(action, token) {
   try {
-    return element("div.result.active", element("strong", "Accepted"), await action.perform());
+    return element("div.result.active", element("strong", "Accepted"), await action.perform(token));
   } catch (error) {
-    if (error instanceof Refusal && error.status < 500) {
-      return element("div.result.bad", element("strong", "Refused"), error.message);
-    }
+    if (error instanceof Refusal && error.type === EFFECT_CHANGED) return null;
+    if (error instanceof Refusal && error.status < 500) return refusal(error.message);
     // After a timeout or a lost connection, the node may have made the change.
     const advice = note("The change may still take effect. Check the page before you repeat it.");
     return element("div.result.warning", element("strong", "Not confirmed"), messageOf(error), advice);

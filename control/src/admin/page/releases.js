@@ -1,5 +1,4 @@
 // One card for each destination: its releases, waves, sites per version, sites and history.
-import { orderActions } from "./actions.js";
 import { actionButtons } from "./dialog.js";
 import { element, keyed } from "./dom.js";
 import { between, clauses, counted, destinationName, duration, names, rate, releaseName, time } from "./format.js";
@@ -13,11 +12,12 @@ export function destinationCard(destination, fleet, view) {
   const order = fleet.orders.find(({ id }) => id === desired.order);
   const sites = siteTable(destination, order, view);
   const unselected = unselectedTable(destination, view);
-  if (view.isNarrowed && !sites && !unselected) return null;
-  // A site's page must offer nothing that changes other sites.
+  const held = heldTable(destination, view);
+  if (view.isNarrowed && !sites && !unselected && !held) return null;
+  // A site's page offers only the actions on that site.
   const actions = view.site
     ? destination.sites.filter(site => site.name === view.site).flatMap(site => holdActions(destination, site))
-    : [...destinationActions(destination, fleet), ...loadingActions(destination, order)];
+    : destinationActions(destination, order);
   return keyed(destinationName(destination), element("section.card.destination",
     element("header",
       element("h2", destination.path, " ", element("small", destination.selector ? `for ${destination.selector}` : "not in force")),
@@ -39,17 +39,8 @@ export function destinationCard(destination, fleet, view) {
     element("h3", "Sites ", element("small", tally(destination.sites))),
     element("div.sites", sites ?? note(view.isNarrowed ? "No row matches." : "No site belongs to this destination.")),
     unselected && [element("h3", "Members that no release selects any more"), element("div.unselected", unselected)],
+    held && [element("h3", "Other sites that are held here"), element("div.held", held)],
     history(destination, view)));
-}
-
-/**
- * Pauses or resumes the order that carries the release. An abort takes the place of cancelling it.
- * @param {Api.ReleaseDestination} destination @param {Api.Order | undefined} order
- */
-function loadingActions(destination, order) {
-  const isLoading = destination.sites.some(site => site.state === "loading");
-  if (!order || !(isLoading || order.state === "paused")) return [];
-  return orderActions(order).filter(action => !action.isDestructive).map(action => ({ ...action, label: `${action.label} transfer` }));
 }
 
 /** @param {Api.Release} release */
@@ -132,6 +123,22 @@ function unselectedTable({ unselected = [], path }, view) {
       { title: "Site", kind: "name", cell: site => link("site", site.name) },
       { title: "Has", cell: site => site.has },
       { title: "Reason", kind: "text", cell: reason },
+    ],
+  });
+}
+
+/**
+ * A hold outlasts its release, and stays when its site follows another selector.
+ * @param {Api.ReleaseDestination} destination @param {View} view
+ */
+function heldTable(destination, view) {
+  const { held_sites: held = [], sites, path } = destination;
+  return table({
+    rows: held.filter(name => !sites.some(site => site.name === name) && view.matches(name, path, "held")),
+    key: name => name,
+    columns: [
+      { title: "Site", kind: "name", cell: name => link("site", name) },
+      { title: "Actions", kind: "actions", cell: name => actionButtons(view, holdActions(destination, { name, held: true })) },
     ],
   });
 }

@@ -4,9 +4,13 @@ import { API, read, readOptional } from "./api.js";
 import { hasEnded } from "./states.js";
 
 const DAY_AGE_MS_MAX = 60000;
+const FAILURES_AGE_MS_MAX = 30000;
 
 /** @type {{loadedAtMs: number, history: Api.PerformanceHistory | null}} */
 let cachedDay = { loadedAtMs: -Infinity, history: null };
+
+/** @type {{loadedAtMs: number, activity: string, transfers: Api.Transfer[]}} */
+let cachedFailures = { loadedAtMs: -Infinity, activity: "", transfers: [] };
 
 /** @param {Route} route @returns {Promise<Snapshot>} */
 export async function load(route) {
@@ -24,8 +28,9 @@ export async function load(route) {
   // 404 means that the node is in no cluster. After a 503, a halt may exist that the page cannot show.
   const fleet = cluster.members ? cluster : null;
   const fleetProblem = cluster.status === 503 ? cluster : null;
-  const [datasets, details] = await Promise.all([fleet && readOptional(`${API}/datasets`), loadTab(route, status)]);
-  return { caller, status, health, fleet, fleetProblem, datasets, ...details };
+  const [datasets, failedTransfers, details] =
+    await Promise.all([fleet && readOptional(`${API}/datasets`), loadFailures(status), loadTab(route, status)]);
+  return { caller, status, health, fleet, fleetProblem, datasets, failedTransfers, ...details };
 }
 
 /** @param {Route} route @param {Api.Status} status @returns {Promise<Partial<Snapshot>>} */
@@ -50,10 +55,33 @@ async function loadTab(route, status) {
   return { transfers, incoming, rates, day };
 }
 
+/** @param {string} query @returns {Promise<Api.Transfer[]>} */
+async function list(query) {
+  return (await readOptional(`${API}/transfers?${query}`))?.transfers ?? [];
+}
+
+/**
+ * The transfers that have failed, unless the same transfer has succeeded since. The newest is first.
+ * @param {Api.Status} status
+ */
+async function loadFailures(status) {
+  // The status counts each new failure, so the banner need not wait for the cache to expire.
+  const activity = JSON.stringify(status.failed?.filter(work => work.kind === "transfer"));
+  if (activity !== cachedFailures.activity || performance.now() - cachedFailures.loadedAtMs > FAILURES_AGE_MS_MAX) {
+    const failed = (await Promise.all([list("state=failed&limit=100"), list("state=partial&limit=100")])).flat();
+    const done = failed.length ? await list("state=done&limit=200") : [];
+    /** @type {(transfer: Api.Transfer) => string} */
+    const job = ({ direction, peer, sources, destination }) => JSON.stringify([direction, peer, sources, destination]);
+    const isRepaired = (/** @type {Api.Transfer} */ failure) =>
+      done.some(later => later.id > failure.id && !later.options.dry_run && job(later) === job(failure));
+    const transfers = failed.filter(failure => !failure.options.dry_run && !isRepaired(failure));
+    cachedFailures = { loadedAtMs: performance.now(), activity, transfers: transfers.sort((first, second) => second.id - first.id) };
+  }
+  return cachedFailures.transfers;
+}
+
 /** @param {Api.Status} status */
 async function loadTransfers(status) {
-  /** @type {(query: string) => Promise<Api.Transfer[]>} */
-  const list = async query => (await readOptional(`${API}/transfers?${query}`))?.transfers ?? [];
   const newest = await list("limit=20");
   if (newest.filter(transfer => !hasEnded(transfer)).length >= status.transfers_active) return newest;
   // An unfinished transfer is older than these, and the operator must still be able to resume or cancel it.

@@ -23,6 +23,8 @@ interface Snapshot {
   /** Why a member cannot report on its cluster. */
   fleetProblem: Api.Problem | null;
   datasets: Api.DatasetList | null;
+  /** The recent transfers that have failed in whole or in part, and have not succeeded since. */
+  failedTransfers?: Api.Transfer[];
   transfers?: Api.Transfer[];
   incoming?: Api.IncomingList | null;
   rates?: Api.RateHistory;
@@ -56,18 +58,13 @@ interface Action {
   /** The text of the buttons that offer and confirm it. */
   label: string;
   question: string;
-  effect: Content;
-  /** Every change of a release has one. */
-  impact?: Impact;
+  /** What it does, unless it has a `command`. */
+  description?: Content;
+  /** The request about a release, whose effect the node describes. */
+  command?: Api.ReleaseCommand;
   isDestructive?: boolean;
-  /** Sends the request, and describes its result. */
-  perform(): Promise<Content>;
-}
-
-/** Which sites an action changes, and what it deletes there. */
-interface Impact {
-  sites: string;
-  deletes: Content;
+  /** Sends the request, and describes its result. `token` identifies the effect that the user has confirmed. */
+  perform(token?: string): Promise<Content>;
 }
 
 interface Column<Row> {

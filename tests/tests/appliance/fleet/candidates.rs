@@ -136,3 +136,27 @@ fn a_repeated_command_follows_its_candidate_until_the_source_changes() {
     lyon.until("it has the changed build", || version(lyon) == "v3");
     tokyo.until("it waits for its wave on the stable release", || version(tokyo) == "v1");
 }
+
+#[test]
+fn a_dry_run_shows_the_effect_and_its_token_confirms_only_that() {
+    let fleet = shops::start(2);
+    let hub = &fleet[0];
+    assert_code(&release(hub, "v1", ""), 0);
+    release(hub, "v2", "--canaries lyon --steps 50:1h,100 --detach");
+    wait_for(hub, "pause_ends_at");
+    let shown = hub.ok("releases rollback data/live v1 --dry-run");
+    assert_eq!(
+        shown,
+        "after this action, v1 is the stable release, and v2 is aborted\n  lyon: switch from v2 to v1\n"
+    );
+    let token = || hub.json("releases rollback data/live v1 --dry-run")["token"].as_str().unwrap().to_owned();
+    let outdated = token();
+
+    assert!(hub.ok("releases promote data/live").contains("tokyo: switch from v1 to v2"));
+    wait_until_current(hub, &fleet[1..], "v2");
+    let refused = hub.run(&format!("releases rollback data/live v1 --if-effect {outdated}"));
+    assert!(refused.code == 5 && refused.stderr.contains("lyon, tokyo: switch from v2 to v1"), "{refused:?}");
+    hub.until("v2 is stable", || destination(hub)["stable"]["name"] == "v2");
+    hub.ok(&format!("releases rollback data/live v1 --if-effect {}", token()));
+    wait_until_current(hub, &fleet[1..], "v1");
+}

@@ -7,6 +7,7 @@ mod candidates;
 mod convergence;
 mod data;
 mod exposure;
+mod full_disks;
 mod joining;
 mod large;
 mod manual;

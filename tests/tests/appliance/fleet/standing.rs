@@ -227,3 +227,35 @@ fn in_force(member: &Node) -> Vec<u64> {
         list["orders"].as_array().unwrap().iter().filter(|order| order["in_force_for"].is_string());
     standing.map(|order| order["id"].as_u64().unwrap()).collect()
 }
+
+#[test]
+fn a_receiver_whose_data_is_gone_is_reported_and_a_retry_fills_it() {
+    let fleet = Fleet::form(2);
+    let [paris, lyon] = &fleet[..] else { unreachable!() };
+    let builds = paris.export("builds", "--members all");
+    let data = lyon.export("data", "--access write --members paris");
+    write_tree(&builds.join("v1/below"), 200_000, 1);
+    paris.ok("replicate paris:builds/v1 --to lyon --into data/ --delete --keep");
+    wait_for_record(paris, 1, "lyon");
+    let lose = || {
+        lyon.stop().unwrap();
+        fs::rename(data.join("v1"), lyon.home.join("unmounted")).unwrap();
+        lyon.restart();
+        wait_for_part(paris, 1, "lyon", "failed");
+        assert!(paris.ok("orders show 1").contains("dwcp orders retry 1"));
+        assert!(!data.join("v1").exists(), "the disk may only be unmounted");
+    };
+    // A disk that returns needs no command.
+    lose();
+    fs::rename(lyon.home.join("unmounted"), data.join("v1")).unwrap();
+    lyon.restart();
+    wait_for_part(paris, 1, "lyon", "done");
+    // The first retry must not count as newer data after the second loss.
+    for _ in 0..2 {
+        lose();
+        fs::remove_dir_all(lyon.home.join("unmounted")).unwrap();
+        paris.until("the retry is accepted", || paris.try_ok("orders retry 1"));
+        assert_same(&builds.join("v1"), &data.join("v1"));
+        wait_for_part(paris, 1, "lyon", "done");
+    }
+}

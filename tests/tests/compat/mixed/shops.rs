@@ -56,6 +56,26 @@ fn the_release_takes_over_a_hub_and_its_shop_after_a_rollback() {
     });
 }
 
+/// The hub computes the effect from what an older shop reports, and that shop follows the hub's precedences.
+#[test]
+fn an_older_shop_leaves_a_candidate_for_each_rollback_of_its_own() {
+    with_release(|released| {
+        let [hub, shop] = start_with_first_build(released);
+        let hub = upgrade(hub);
+        for version in ["v2", "v3"] {
+            hub.run(&format!("{} --name {version} --steps 100:1h --detach", build(version).prepare()));
+            let rollback = format!("releases rollback {LIVE} v1 --to b");
+            until("the hub knows of the switch", || {
+                hub.run(&format!("releases {LIVE}")).contains("after a pause")
+            });
+            let effect = hub.json(&format!("{rollback} --dry-run"));
+            assert_eq!(effect["changes"][0]["text"], format!("switch from {version} to v1"));
+            hub.run(&format!("{rollback} --if-effect {}", effect["token"].as_str().unwrap()));
+        }
+        assert_eq!(hook_calls(&shop, LIVE), ["order v1", "order v2", "revert v1", "order v3", "revert v1"]);
+    });
+}
+
 fn with_release(check: impl FnOnce(&Path) + Send) {
     let Some(released) = binaries_in(VARIABLE) else { return };
     sandboxed(|| check(&released));
