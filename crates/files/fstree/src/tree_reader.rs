@@ -112,6 +112,13 @@ impl TreeReader {
         Ok((file, status))
     }
 
+    /// The status of the file that has the entry's final name. It may come from an attribute cache.
+    pub fn status(&mut self, name: &[u8], flags: u8) -> Result<FileStat, Errno> {
+        let (directory, leaf) = self.locate(name, flags)?;
+        let status = fstatat(&directory, &*leaf, AtFlags::AT_SYMLINK_NOFOLLOW)?;
+        if is_regular(&status) { Ok(status) } else { Err(Errno::ENXIO) }
+    }
+
     /// Opens the partial file of an object at the destination.
     pub fn open_partial(&mut self, name: &[u8], flags: u8) -> Result<OwnedFd, Errno> {
         let (directory, temporary) = self.locate_partial(name, flags)?;

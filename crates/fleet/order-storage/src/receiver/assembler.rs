@@ -16,13 +16,14 @@ use dwcp_sys::payload_counters::{COPIED, copy_payload};
 use super::ledger::{Ledger, Via};
 use super::old_files::OldFiles;
 use super::quick_check::may_be_unchanged;
+use super::receipt::ReceiptLog;
 use super::state::State;
 use super::targets::{SharedTarget, Targets};
 use super::tree::{EndPublication, OPENED_TOGETHER_MAX, PartialFile, TreeWriter};
 use crate::block::Withdrawn;
 use crate::buffers::PieceBuffer;
 use crate::error::Error;
-use crate::manifest::{Manifest, Piece};
+use crate::manifest::{Extent, Manifest, Piece};
 use crate::{lock, runs};
 
 /// The parts of a receiver that all of its threads share.
@@ -45,6 +46,8 @@ pub(super) struct Assembler {
     pub(super) is_new_tree: bool,
     /// The examiner has passed the pieces below this number. The ledger follows once those that it found are placed.
     pub(super) examined: u32,
+    /// Set if the author may not read the destination.
+    pub(super) receipt: Option<ReceiptLog>,
     /// The first piece of each large file that has failed.
     failed: Bitmap,
     /// The pieces whose files are staged, each after the number of its batch, in ascending order of that.
@@ -88,8 +91,15 @@ pub(super) struct WholeFile<'a> {
 }
 
 impl Assembler {
-    pub(super) fn new(tree: TreeWriter) -> Self {
-        Self { tree, is_new_tree: false, examined: 0, failed: Bitmap::default(), staged: VecDeque::new() }
+    pub(super) fn new(tree: TreeWriter, receipt: Option<ReceiptLog>) -> Self {
+        Self {
+            tree,
+            is_new_tree: false,
+            examined: 0,
+            receipt,
+            failed: Bitmap::default(),
+            staged: VecDeque::new(),
+        }
     }
 
     /// Places the pieces that are not held yet. Their files are written concurrently.
@@ -213,10 +223,36 @@ impl Assembler {
     /// Ends a publication, and releases the pieces whose files have their names by now.
     pub(super) fn conclude(&mut self, shared: &Shared, end: EndPublication) -> Result<(), Error> {
         self.tree.conclude(end)?;
+        let mut reader = shared.reader.clone();
         let unpublished = self.tree.receiver.unpublished_batches();
         while let Some((_, piece)) = self.staged.pop_front_if(|(batch, _)| *batch < *unpublished.start()) {
             lock(&shared.ledger).unpublished.remove(&piece);
-            shared.state.mark(piece..piece + 1, PieceMark::Placed);
+            self.record_placed(shared, &mut reader, piece..piece + 1)?;
+        }
+        Ok(())
+    }
+
+    /// Records that the files of one piece, or the one file of several pieces, have had their turn to get their names.
+    fn record_placed(
+        &mut self,
+        shared: &Shared,
+        reader: &mut TreeReader,
+        pieces: Range<u32>,
+    ) -> Result<(), Error> {
+        let mut has_failure = false;
+        if self.receipt.is_some() || !self.tree.failed_names.is_empty() {
+            let segment = shared.manifest.segment_of(pieces.start)?;
+            for Extent { entry, .. } in &segment.piece(pieces.start).extents {
+                if self.tree.failed_names.contains(entry.name) {
+                    has_failure = true;
+                } else if let Some(receipt) = &mut self.receipt {
+                    receipt.append(reader, entry);
+                }
+            }
+        }
+        // A restarted receiver compares the files of a marked piece, whatever the author's rights are.
+        if !has_failure {
+            shared.state.mark(pieces, PieceMark::Placed);
         }
         Ok(())
     }
@@ -298,7 +334,7 @@ impl Assembler {
         }
         for pieces in complete {
             if self.tree.commit(object(&pieces))? {
-                shared.state.mark(pieces, PieceMark::Placed);
+                self.record_placed(shared, &mut shared.reader.clone(), pieces)?;
             }
         }
         Ok(())

@@ -34,6 +34,7 @@ use self::assembler::{Assembler, Shared};
 use self::examiner::Examiner;
 use self::old_files::OldFiles;
 use self::opening::{Mode, Rules, open_receiver};
+use self::receipt::ReceiptLog;
 use self::state::State;
 use self::targets::Targets;
 use self::tree::TreeWriter;
@@ -183,6 +184,10 @@ impl Sink {
             Some(_) | None => None,
         };
         let window = runs::window_of(&reader, top.unwrap_or_default());
+        let receipts = if may_read { None } else { spec.receipts };
+        // The tree of a release that does not finish is removed, so it needs no receipt.
+        let logged = if release.is_none() { receipts.as_ref() } else { None };
+        let assembler = tree.map(|tree| Assembler::new(tree, logged.and_then(Receipts::open_log)));
         let sink = Self {
             shared: Shared {
                 manifest,
@@ -194,16 +199,11 @@ impl Sink {
                 targets: Targets::default(),
             },
             spool: DeltaSpool::open(&directory)?,
-            work: Mutex::new(Work {
-                examiner: Examiner::new(),
-                assembler: tree.map(Assembler::new),
-                summary,
-                failure: None,
-            }),
+            work: Mutex::new(Work { examiner: Examiner::new(), assembler, summary, failure: None }),
             directory,
             copy,
             release,
-            receipts: if may_read { None } else { spec.receipts },
+            receipts,
             scope: spec.source_path.map_or_else(FetchScope::default, |path| FetchScope::of(&[path])),
             bytes_max,
             deletes: options.has(TreeOptions::DELETE),
@@ -292,6 +292,7 @@ impl Sink {
         let written = self.work(|work| {
             let Some(assembler) = &mut work.assembler else { return Ok(Vec::new()) };
             assembler.conclude(&self.shared, Receiver::poll_publish)?;
+            assembler.receipt.iter_mut().for_each(ReceiptLog::flush);
             Ok(assembler.tree.take_written())
         })?;
         // This shortens the flush before the rename. Each open file description reports a writeback error separately
@@ -327,17 +328,27 @@ impl Sink {
             if let Some(assembler) = &mut work.assembler {
                 assembler.conclude(&self.shared, Receiver::publish)?;
             }
-            if let Some(assembler) = work.assembler.take() {
+            if let Some(mut assembler) = work.assembler.take() {
+                // The log must be written before the receipt is replaced.
+                assembler.receipt = None;
+                let failed_names = std::mem::take(&mut assembler.tree.failed_names);
                 let summary = assembler.tree.finish()?;
                 if summary.failed == 0
                     && let Some(copy) = &self.copy
                 {
                     copy.complete(&self.shared.manifest)?;
                 }
-                if summary.failed == 0
+                let is_release = self.release.is_some();
+                // A failed release is removed, but the files of any other order stay.
+                if (summary.failed == 0 || !is_release)
                     && let Some(receipts) = &self.receipts
                 {
-                    receipts.store(&self.shared.manifest, self.shared.reader.clone(), self.release.is_some());
+                    receipts.store(
+                        &self.shared.manifest,
+                        self.shared.reader.clone(),
+                        &failed_names,
+                        is_release,
+                    );
                 }
                 self.shared.manifest.sync()?;
                 if summary.failed == 0
@@ -359,8 +370,15 @@ impl Sink {
     /// the part's directory. Other files that have their final names stay.
     pub fn remove(&self) {
         let mut work = lock(&self.work);
-        work.failure = Some(Error::removed());
-        if let Some(assembler) = work.assembler.take() {
+        let has_failed = work.failure.replace(Error::removed()).is_some();
+        if let Some(mut assembler) = work.assembler.take() {
+            // The complete files of a write-only destination must be on its receipt, or a retry would send them again.
+            if assembler.receipt.is_some()
+                && !has_failed
+                && let Err(error) = assembler.conclude(&self.shared, Receiver::publish)
+            {
+                tracing::debug!(%error, "cannot keep the last files of an order that has ended");
+            }
             assembler.tree.abandon();
         }
         if work.summary.is_none() {

@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use dwcp_abi::wire::Entry;
 use dwcp_baselines::orders::split_top;
 use dwcp_fstree::{Root, TreeReader};
+use nix::sys::stat::fstat;
 
 use super::receipt::{Delivered, Receipts};
 use crate::error::Error;
@@ -71,6 +72,6 @@ impl OldFiles {
         if !may_read && self.delivered.is_empty() {
             return None;
         }
-        open().filter(|file| may_read || self.delivered.contains(file))
+        open().filter(|file| may_read || fstat(file).is_ok_and(|status| self.delivered.contains(&status)))
     }
 }

@@ -2,17 +2,11 @@
 use std::os::fd::AsFd;
 
 use dwcp_abi::wire::EntryHeader;
-use dwcp_fstree::FileStamp;
 use nix::sys::stat::fstat;
 
 /// Whether a file has the entry's size.
 pub(super) fn has_size(file: impl AsFd, header: &EntryHeader) -> bool {
     fstat(file).is_ok_and(|stat| stat.st_size.unsigned_abs() == header.size)
-}
-
-/// Whether a file has the entry's size and mtime.
-pub(super) fn has_size_and_time(file: impl AsFd, header: &EntryHeader) -> bool {
-    fstat(file).is_ok_and(|stat| FileStamp::of(&stat).has_size_and_mtime(header))
 }
 
 /// Whether a file has the entry's size, and its mtime as far as any file system stores it. This only selects the files

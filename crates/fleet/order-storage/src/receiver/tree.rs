@@ -12,6 +12,7 @@ use dwcp_outcome::{Cause, CauseKind, list};
 use nix::unistd::fdatasync;
 
 use super::opening::DIGEST;
+use super::receipt::FailedNames;
 use super::state::Summary;
 use super::targets::{SharedTarget, Targets};
 use crate::buffers::PieceBuffer;
@@ -28,6 +29,7 @@ pub(super) struct TreeWriter {
     pub(super) receiver: Receiver,
     pack: Vec<u8>,
     failures: Vec<Cause>,
+    pub(super) failed_names: FailedNames,
     omitted: u64,
     /// The first omitted entries. They are kept apart, so that they cannot displace failures.
     omissions: Vec<Cause>,
@@ -55,6 +57,7 @@ impl TreeWriter {
             open: VecDeque::new(),
             pack: Vec::new(),
             failures: Vec::new(),
+            failed_names: FailedNames::default(),
             omitted: 0,
             omissions: Vec::new(),
         }
@@ -253,6 +256,7 @@ impl TreeWriter {
     /// Records the failures of single entries. A lack of space stops the part, so that it can be retried.
     fn report(&mut self, failures: &[Failure]) -> Result<(), Error> {
         for failure in failures {
+            self.failed_names.insert(&failure.path);
             if failure.omitted {
                 list::add(&mut self.omissions, without_advice(failure.cause.clone()), OMISSIONS_MAX);
             } else {

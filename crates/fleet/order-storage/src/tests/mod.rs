@@ -8,6 +8,7 @@ mod object_stores;
 mod pacing;
 mod pools;
 mod providers;
+mod receipts;
 mod releases;
 mod reports;
 mod resuming;
