@@ -13,6 +13,7 @@ use dwcp_abi::ipc::strings;
 use dwcp_abi::ipc::swarm::{self as ipc, Command, QUERIES_MAX, Report, Totals};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::swarm::{Frame, Join, LinkKind};
+use dwcp_order_storage::Unreadable;
 
 use super::Resources;
 use super::audit::Audit;
@@ -165,8 +166,8 @@ impl EventLoop {
             Command::Lease(lease) => {
                 parts.by_order.entry(lease.order).and_modify(|part| part.set_lease(&lease, cx.now));
             }
-            Command::Scan(scan) => self.queries.scan(&scan, cx),
-            Command::ScanRelease(scan) => self.queries.scan_release(&scan, cx),
+            Command::Scan(scan) => self.queries.scan(&scan, Unreadable::Count, cx),
+            Command::ScanRelease(scan) => self.queries.scan(&scan, Unreadable::Refuse, cx),
             Command::Locate(query) => super::destination::locate(&self.queries, &query, cx),
             Command::List(page) => super::dry_run::list(&self.queries, &page, cx),
             Command::DryRun(page) => super::dry_run::compare(&self.queries, &page, cx),

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use dwcp_abi::ipc::pool::{Verified, Verify};
 use dwcp_abi::ipc::swarm::{PathQuery, QUERIES_MAX, Scan, Scanned, Space};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_order_storage::{CopyInfo, Damage, Estimate, Fault, Tree};
+use dwcp_order_storage::{CopyInfo, Damage, Fault, Tree, Unreadable};
 
 use super::context::Context;
 use super::inbox::Message;
@@ -35,30 +35,17 @@ pub(super) struct Queries {
 }
 
 impl Queries {
-    pub(super) fn scan(&self, scan: &Scan<'_>, cx: &Context) {
+    pub(super) fn scan(&self, scan: &Scan<'_>, unreadable: Unreadable, cx: &Context) {
         let recent = Arc::clone(&cx.recent_scan);
         let directory = cx.state_directory.clone();
-        self.scan_with(scan, move |location, tree, stop| recent.scan(location, tree, &directory, stop), cx);
-    }
-
-    pub(super) fn scan_release(&self, scan: &Scan<'_>, cx: &Context) {
-        self.scan_with(scan, |_, tree, stop| dwcp_order_storage::estimate_release(tree, stop), cx);
-    }
-
-    fn scan_with(
-        &self,
-        scan: &Scan<'_>,
-        estimate: impl FnOnce(&Location, &Tree, &AtomicBool) -> Result<Estimate, dwcp_order_storage::Error>
-        + Send
-        + 'static,
-        cx: &Context,
-    ) {
         let Scan { token, options, .. } = *scan;
         let (location, filters) = (Location::new(&scan.path, &cx.config), scan.filters.to_vec());
         let stop = Arc::clone(&self.is_abandoned);
         self.start(token, cx, move || {
             let tree = Tree { source: location.source()?, options, filters };
-            let found = estimate(&location, &tree, &stop).map_err(|error| refusal_of(&error))?;
+            let found = recent
+                .scan(&location, &tree, unreadable, &directory, &stop)
+                .map_err(|error| refusal_of(&error))?;
             let coded = (u128::from(found.coded_bytes) * 1000).checked_div(found.bytes.into());
             let coded_thousandths = coded.unwrap_or(1000).clamp(1, 1000) as u16;
             let (bytes, files, is_directory) = (found.bytes, found.files, found.is_directory);

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::TreeOptions;
-use dwcp_order_storage::{Error, Estimate, SavedListing, Tree, estimate, estimate_and_list};
+use dwcp_order_storage::{Error, Estimate, SavedListing, Tree, Unreadable, estimate};
 use dwcp_sys::roots::{MountTable, Pin};
 
 use super::locations::Location;
@@ -43,19 +43,18 @@ impl RecentScan {
         &self,
         location: &Location,
         tree: &Tree,
+        unreadable: Unreadable,
         directory: &Path,
         stop: &AtomicBool,
     ) -> Result<Estimate, Error> {
         let generation = self.start_generation();
         let pin = MountTable::read().ok().and_then(|table| Pin::take(&source_root(0, &tree.source), &table));
         // A receiver deletes whatever the listing lacks, so such an order scans after its pin is durable.
-        let Some(pin) = pin.filter(|_| !tree.options.has(TreeOptions::DELETE)) else {
-            return estimate(tree, stop);
-        };
-        let (found, listing) = estimate_and_list(tree, directory, stop)?;
+        let pin = if tree.options.has(TreeOptions::DELETE) { None } else { pin };
+        let (found, listing) = estimate(tree, unreadable, pin.is_some().then_some(directory), stop)?;
         let mut slot = self.lock();
         if slot.generation == generation {
-            slot.finished = listing.map(|listing| Finished {
+            slot.finished = listing.zip(pin).map(|(listing, pin)| Finished {
                 location: location.clone(),
                 options: tree.options,
                 filters: tree.filters.clone(),

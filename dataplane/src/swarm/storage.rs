@@ -176,7 +176,7 @@ impl Spec {
         };
         let pinned =
             PinnedSource::open(&directory, &tree, &self.remote_path, &self.versions).map_err(failed)?;
-        // The scan before a release keeps no listing, so a recent one could be older than the release.
+        // A site drops the files that a release's listing lacks, so that listing must be made after the pin is durable.
         let pin = if self.versions.is_archived { None } else { pinned.pin() };
         let listing = pin.and_then(|pin| self.recent_scan.take(&self.location, &tree, pin));
         let spec = OriginSpec { order: self.order, identity, directory, tree, deltas };

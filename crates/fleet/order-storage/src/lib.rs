@@ -34,8 +34,8 @@ pub use pool::{CopyInfo, Damage, Fault, Pool, RULE_BYTES_MAX, StoredCopy};
 pub use receiver::{Accepted, Base, Block, Destination, DryRun, Receipts, Sink, SinkSpec, Summary, dry_run};
 pub use release::{Depth, Inspection, Release, ReleaseSpec, SwitchSpec, Switched};
 pub use source::{
-    Demand, Estimate, Origin, OriginSpec, SavedListing, Tree, cached_bytes, estimate, estimate_all,
-    estimate_and_list, estimate_release, list,
+    Demand, Estimate, Origin, OriginSpec, SavedListing, Tree, Unreadable, cached_bytes, estimate,
+    estimate_all, list,
 };
 
 /// Locks a mutex. A panic ends the process, so a poisoned lock can occur only in tests.

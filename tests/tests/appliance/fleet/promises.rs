@@ -1,11 +1,14 @@
 //! Deadlines of orders between real nodes: probes, refusals, concurrent promises, risk and the outcome.
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::SystemTime;
 
 use dwcp_api::{OrderQuote, QuoteVerdict, Timestamp};
-use dwcp_testkit::{Fleet, Node};
+use dwcp_testkit::{Fleet, Need, Node, require};
 use serde_json::{Value, json};
 
 use super::data::{assert_same, write_random};
+use super::shops::obey_modes;
 
 const REPLICATE: &str = "replicate paris:builds/image --to all --into data/";
 
@@ -81,6 +84,45 @@ fn one_of_two_concurrent_deadlines_is_promised_and_watched() {
 
     let late = lyon.run(&format!("{REPLICATE} --by 5s --best-effort"));
     assert!(late.code == 0 && late.stderr.contains(", not promised for "), "{late:?}");
+}
+
+#[test]
+fn no_deadline_is_promised_for_a_source_with_an_unreadable_entry() {
+    if !require(&[Need::Program("setpriv")]) {
+        return;
+    }
+    let fleet = Fleet::form_with(2, |_| json!({"transport": {"bandwidth_limit": "1Mbps"}}));
+    let [paris, lyon] = &fleet[..] else { unreachable!() };
+    let source = paris.export("builds", "--members all").join("image");
+    lyon.export("data", "--access write --members all");
+    write_random(&source.join("video"), 32 << 20, 1);
+    write_random(&source.join("letters/invoice"), 100, 2);
+    let set_mode = |path, mode| fs::set_permissions(source.join(path), Permissions::from_mode(mode)).unwrap();
+    set_mode("video", 0o000);
+    obey_modes(paris, &source.join("video"));
+    let quote = format!("{REPLICATE} --by 10h --dry-run");
+    paris.until("it has rejoined", || paris.run(&quote).stderr.contains("video").then_some(()));
+
+    for path in ["video", "letters/invoice", "letters"] {
+        set_mode(path, 0o000);
+        for (author, flag) in [(paris, "--dry-run"), (paris, "--detach"), (lyon, "--detach")] {
+            let refused = author.run(&format!("{REPLICATE} --by 10h {flag}"));
+            assert!(refused.code == 2 && refused.stderr.contains(path), "{refused:?}");
+        }
+        set_mode(path, 0o755);
+    }
+    assert_eq!(paris.json("orders")["orders"], json!([]));
+    paris.ok(&quote);
+
+    // These orders may run, but get no promise.
+    set_mode("letters/invoice", 0o000);
+    let unpromised = paris.run(&format!("{quote} --best-effort --json"));
+    let unpromised: OrderQuote = serde_json::from_str(&unpromised.stdout).unwrap();
+    assert_eq!(unpromised.verdict, Some(QuoteVerdict::Unknown), "{unpromised:?}");
+    assert!(unpromised.reason.unwrap().contains("letters/invoice"));
+    paris.ok(&format!("{REPLICATE} --detach"));
+    let refused = paris.run("orders change 1 --by 10h");
+    assert!(refused.code == 5 && refused.stderr.contains("letters/invoice"), "{refused:?}");
 }
 
 fn seconds_to_earliest(quote: &OrderQuote) -> u64 {

@@ -56,17 +56,8 @@ fn an_unreadable_build_is_refused_before_it_is_recorded() {
     let set_mode =
         |path: &str, mode| fs::set_permissions(next.join(path), Permissions::from_mode(mode)).unwrap();
     set_mode("VERSION", 0o000);
-    // A privileged hub could read the file in spite of its mode.
-    if fs::read(next.join("VERSION")).is_ok() {
-        let server = paris.server();
-        let mut confined = std::process::Command::new("setpriv");
-        confined.arg("--bounding-set=-dac_override,-dac_read_search");
-        confined.arg(server.get_program()).args(server.get_args());
-        confined.envs(server.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        paris.launch(&mut confined).unwrap();
-        paris.wait_until_ready();
-        wait_until_current(paris, &fleet[1..], "v1");
-    }
+    shops::obey_modes(paris, &next.join("VERSION"));
+    wait_until_current(paris, &fleet[1..], "v1");
     for path in ["VERSION", "bin/app", "bin"] {
         set_mode(path, 0o000);
         let refused = release(paris, "v2", "");

@@ -46,6 +46,20 @@ pub(super) fn release(hub: &Node, version: &str, flags: &str) -> Finished {
     hub.run(command.trim())
 }
 
+/// Restarts a node without root's right to read any file, if it could read `forbidden` in spite of that file's mode.
+pub(super) fn obey_modes(node: &Node, forbidden: &Path) {
+    if fs::read(forbidden).is_err() {
+        return;
+    }
+    let server = node.server();
+    let mut confined = Command::new("setpriv");
+    confined.arg("--bounding-set=-dac_override,-dac_read_search");
+    confined.arg(server.get_program()).args(server.get_args());
+    confined.envs(server.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    node.launch(&mut confined).unwrap();
+    node.wait_until_ready();
+}
+
 #[track_caller]
 pub(super) fn assert_code(finished: &Finished, code: i32) {
     assert_eq!(finished.code, code, "{finished:?}");

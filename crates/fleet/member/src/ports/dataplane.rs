@@ -111,14 +111,15 @@ impl Swarms {
         self.table.take_damage()
     }
 
-    /// Measures an order's source. A release must be whole, so its scan fails if a selected entry cannot be read.
+    /// Measures an order's source. A release and an order that needs a promise must arrive whole, so their scan fails if
+    /// a selected entry cannot be read.
     pub(crate) async fn scan_order(
         &self,
         order: &Order,
         source: &LocalPath,
         options: &PartOptions,
     ) -> Result<Scan, SwarmError> {
-        if order.is_atomic() {
+        if order.is_atomic() || order.terms.deadline_ms.is_some() && !order.terms.best_effort {
             self.scan_release(source, options).await
         } else {
             self.scan(source, options).await

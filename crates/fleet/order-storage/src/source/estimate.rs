@@ -38,29 +38,39 @@ pub struct Estimate {
     pub stamp: u64,
 }
 
-/// Walks the tree of an order.
-///
-/// # Errors
-/// The source cannot be read, or `stop` was set.
-pub fn estimate(tree: &Tree, stop: &AtomicBool) -> Result<Estimate, Error> {
-    estimate_all(std::slice::from_ref(tree), Some(Choice::ZSTD_3), || stop.load(Ordering::Relaxed))
+/// What the scan of an order does about a file or directory that it cannot read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unreadable {
+    /// It continues. Small files are not even opened.
+    Count,
+    /// It fails, and names the entry.
+    Refuse,
 }
 
-/// As [`estimate`], and also saves the listing in an unnamed file in `directory`, if that can be written.
+/// Walks the tree of an order. With a `directory`, it also saves the listing in an unnamed file there, if that can be
+/// written.
 ///
 /// # Errors
 /// The source cannot be read, or `stop` was set.
-pub fn estimate_and_list(
+pub fn estimate(
     tree: &Tree,
-    directory: &Path,
+    unreadable: Unreadable,
+    directory: Option<&Path>,
     stop: &AtomicBool,
 ) -> Result<(Estimate, Option<SavedListing>), Error> {
-    let mut file = dwcp_sys::fs::unnamed_file(directory).ok();
+    let mut file = directory.and_then(|directory| dwcp_sys::fs::unnamed_file(directory).ok());
+    let start_scan = |tree: &Tree| {
+        let scan = Scan::new(tree, directory)?;
+        Ok(match unreadable {
+            Unreadable::Count => scan.deferring_opens(),
+            Unreadable::Refuse => scan.refusing_unreadable(),
+        })
+    };
     let found = walk(
         std::slice::from_ref(tree),
         Some(Choice::ZSTD_3),
         || stop.load(Ordering::Relaxed),
-        |tree| Scan::new(tree, Some(directory)).map(Scan::deferring_opens),
+        start_scan,
         |entries| drop(file.take_if(|file| Listing::append(file, entries).is_err())),
     )?;
     let Estimate { files, bytes, data_bytes, entries, unreadable, .. } = found;
@@ -68,20 +78,6 @@ pub fn estimate_and_list(
     // An entry may have been unreadable only for a moment, so the order tries it again.
     let saved = if unreadable == 0 { file.map(|file| SavedListing { file, totals }) } else { None };
     Ok((found, saved))
-}
-
-/// As [`estimate`], but it opens every file, because a site never switches to a release that lacks an entry.
-///
-/// # Errors
-/// A selected file or directory cannot be read, or `stop` was set.
-pub fn estimate_release(tree: &Tree, stop: &AtomicBool) -> Result<Estimate, Error> {
-    walk(
-        std::slice::from_ref(tree),
-        Some(Choice::ZSTD_3),
-        || stop.load(Ordering::Relaxed),
-        |tree| Scan::new(tree, None).map(Scan::refusing_unreadable),
-        |_| (),
-    )
 }
 
 /// Walks `trees`, and compresses at most 16 MiB of them with `codec`. Without a codec, it reads no file.

@@ -33,7 +33,7 @@ use dwcp_compression::content_id;
 use dwcp_fstree::{Content, Request, TreeReader, Window};
 use dwcp_sys::identity::Identity;
 
-pub use estimate::{Estimate, estimate, estimate_all, estimate_and_list, estimate_release};
+pub use estimate::{Estimate, Unreadable, estimate, estimate_all};
 pub use list::list;
 pub use piece_cache::{Demand, cached_bytes};
 pub use scan::{SavedListing, Tree};

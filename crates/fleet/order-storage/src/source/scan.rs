@@ -125,7 +125,7 @@ impl Scan {
             self.phase = next;
         }
         self.totals.unreadable += filled.failures.iter().filter(|failure| !failure.omitted).count() as u64;
-        let unreadable = filled.failures.iter().find(|failure| !failure.omitted).map(incomplete_release);
+        let unreadable = filled.failures.iter().find(|failure| !failure.omitted).map(incomplete_source);
         self.first_failure = self.first_failure.take().or(filled.failures.into_iter().next());
         let entries = open_pack(&self.pack[..filled.length]).map_or(&[][..], |(_, entries)| entries);
         self.entries.clear();
@@ -159,9 +159,9 @@ impl Scan {
     }
 }
 
-fn incomplete_release(failure: &Failure) -> Error {
+fn incomplete_source(failure: &Failure) -> Error {
     let text = format!(
-        "{}; a release must be complete, so make that entry readable or exclude it, and repeat the command",
+        "{}; a release or a promised deadline needs every entry, so make that one readable or exclude it",
         failure.cause
     );
     Error::new(ErrorCode::Io, text)

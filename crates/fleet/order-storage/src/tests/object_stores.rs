@@ -12,7 +12,7 @@ fn each_pass_over_a_file_is_one_download() {
     let Some(mock) = Mock::mount(&world.path("source"), quirks) else { return };
     world.write("source/large", &random(6 << 20, 1));
 
-    crate::estimate(&world.tree(""), &AtomicBool::new(false)).unwrap();
+    crate::estimate(&world.tree(""), crate::Unreadable::Count, None, &AtomicBool::new(false)).unwrap();
     assert_eq!(mock.take_downloads().count, 0, "the estimate takes no samples");
     // With a writer, the source reads the file a second time.
     let _writer = File::options().write(true).open(world.path("source/large")).unwrap();

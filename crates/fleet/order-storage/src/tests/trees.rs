@@ -5,7 +5,11 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};
 use std::sync::atomic::AtomicBool;
 
 use super::*;
-use crate::{Encoding, estimate};
+use crate::{Encoding, Estimate, Unreadable};
+
+fn estimate(tree: &Tree, stop: &AtomicBool) -> Result<Estimate, Error> {
+    crate::estimate(tree, Unreadable::Count, None, stop).map(|(found, _)| found)
+}
 
 #[test]
 fn tree_arrives_through_a_forwarder_that_has_not_finished() {
@@ -235,7 +239,8 @@ fn a_saved_listing_gives_the_same_estimate_and_manifest_as_a_scan() {
     let world = World::new();
     write_tree(&world, "source/tree");
     let stop = AtomicBool::new(false);
-    let (found, saved) = crate::estimate_and_list(&world.tree("tree"), world.space.path(), &stop).unwrap();
+    let (found, saved) =
+        crate::estimate(&world.tree("tree"), Unreadable::Count, Some(world.space.path()), &stop).unwrap();
     assert_eq!(found, estimate(&world.tree("tree"), &stop).unwrap());
     let scanned = world.origin("tree");
     world.write("source/tree/not listed", b"later");

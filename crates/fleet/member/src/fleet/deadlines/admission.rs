@@ -3,6 +3,7 @@
 //! A promise is a part of the order's terms. Every write that makes one also changes the table `reservations`, on the
 //! condition that no other write has changed it since the quote, so two members cannot promise the same capacity.
 use std::rc::Rc;
+use std::time::Duration;
 
 use dwcp_api::{OrderQuote, QuoteVerdict, Timestamp};
 use dwcp_cluster::{Condition, RecordId, RecordPut, RecordWrite};
@@ -26,8 +27,8 @@ pub(crate) struct Admission {
 
 struct Offer {
     quote: Quote,
-    /// Why a participant can move no data, so that nothing can be promised.
-    unreachable: Option<String>,
+    /// Why nothing can be promised, whatever the links carry: a participant is unreachable, or the source is unreadable.
+    obstacle: Option<String>,
     reservations_version: u64,
 }
 
@@ -55,8 +56,9 @@ pub(crate) async fn admit(fleet: &Rc<Fleet>, order: &Order) -> Result<Admission,
     if demand.deadline_ms.is_some() && order.purpose() == Purpose::Copy && needs_probes(fleet, &demand) {
         let mut offer = offer(fleet, &local, demand.clone(), Forecasts::Recent).await?;
         // Configured limits or an unreachable participant refuse an order whatever its links carry.
-        let is_hopeless = offer.quote.verdict == Some(Verdict::Infeasible) || offer.unreachable.is_some();
+        let is_hopeless = offer.quote.verdict == Some(Verdict::Infeasible) || offer.obstacle.is_some();
         if !is_hopeless || order.terms.best_effort {
+            offer.check_source(fleet, order, &order.terms).await;
             // This ETA assumes that the order has no promise, but the order continues only if it gets one. The quote
             // that ends the probation therefore gives the first ETA.
             if !offer.is_promised() && !order.terms.best_effort {
@@ -65,7 +67,7 @@ pub(crate) async fn admit(fleet: &Rc<Fleet>, order: &Order) -> Result<Admission,
             return Ok(offer.admission(&local));
         }
     }
-    accept(fleet, demand, &order.terms).await
+    accept(fleet, order, demand, &order.terms).await
 }
 
 /// Quotes the rest of a running order under new terms.
@@ -77,7 +79,7 @@ pub(crate) async fn requote(
     let changed = Ledger { terms, ..orders::with_unrecorded_ends(fleet, ledger) };
     let is_on_probation = terms.deadline_ms == ledger.terms.deadline_ms;
     match if is_on_probation { remaining_at_worst(fleet, &changed) } else { remaining(fleet, &changed) } {
-        Some(demand) => accept(fleet, demand, &terms).await,
+        Some(demand) => accept(fleet, &ledger.order, demand, &terms).await,
         None => Ok(Admission { quoted: Quoted::default(), write: RecordWrite::default() }),
     }
 }
@@ -94,7 +96,8 @@ pub(super) async fn can_promise(fleet: &Rc<Fleet>, ledger: &Ledger) -> bool {
 pub(crate) async fn dry_run(fleet: &Rc<Fleet>, order: &Order) -> Result<OrderQuote, OrderError> {
     let (local, demand) = (fleet.cluster.member()?, demand(0, order, &order.terms));
     probe_links(fleet, &local, &demand).await;
-    let offer = offer(fleet, &local, demand, Forecasts::All).await?;
+    let mut offer = offer(fleet, &local, demand, Forecasts::All).await?;
+    offer.check_source(fleet, order, &order.terms).await;
     let quote = &offer.quote;
     Ok(OrderQuote {
         schema: OrderQuote::SCHEMA,
@@ -121,16 +124,27 @@ pub(crate) async fn dry_run(fleet: &Rc<Fleet>, order: &Order) -> Result<OrderQuo
 }
 
 /// Probes the links only if what is known about them does not suffice for a promise.
-async fn accept(fleet: &Rc<Fleet>, demand: Demand, terms: &Terms) -> Result<Admission, OrderError> {
+async fn accept(
+    fleet: &Rc<Fleet>,
+    order: &Order,
+    demand: Demand,
+    terms: &Terms,
+) -> Result<Admission, OrderError> {
     let local = fleet.cluster.member()?;
+    let mut promised = None;
     if demand.deadline_ms.is_some() {
         let recent = offer(fleet, &local, demand.clone(), Forecasts::Recent).await?;
         if recent.is_promised() {
-            return Ok(recent.admission(&local));
+            promised = Some(recent);
+        } else {
+            probe_links(fleet, &local, &demand).await;
         }
-        probe_links(fleet, &local, &demand).await;
     }
-    let offer = offer(fleet, &local, demand, Forecasts::All).await?;
+    let mut offer = match promised {
+        Some(recent) => recent,
+        None => offer(fleet, &local, demand, Forecasts::All).await?,
+    };
+    offer.check_source(fleet, order, terms).await;
     if offer.quote.verdict.is_some() && !offer.is_promised() && !terms.best_effort {
         return Err(OrderError::Deadline(
             offer.explain_refusal(fleet.host.local_clock(fleet.now().unix_ms)),
@@ -162,7 +176,7 @@ async fn offer(
         for link in links.filter(|link| forecasts == Forecasts::Recent && link.needs_probe) {
             link.forecast = link.forecast.filter(|forecast| forecast.is_lower_bound);
         }
-        let mut quote = quote(&snapshot.calendar(), &snapshot.demands, &demand);
+        let quote = quote(&snapshot.calendar(), &snapshot.demands, &demand);
         let is_silent = |name: &&String| snapshot.silent.contains(*name);
         let needs_source = demand.sources.iter().all(|name| is_silent(&name));
         let open = demand.bytes_left.iter().filter(|(_, bytes)| **bytes > 0).map(|(name, _)| name);
@@ -171,20 +185,39 @@ async fn offer(
             Some(cause) => cause.to_string(),
             None => format!("{name} is unreachable"),
         });
-        if unreachable.is_some() {
-            quote = Quote {
-                verdict: quote.verdict.and(Some(Verdict::Unknown)),
-                eta: None,
-                earliest_ms: None,
-                ..quote
-            };
+        let mut offer = Offer { quote, obstacle: None, reservations_version };
+        if let Some(reason) = unreachable {
+            offer.withdraw(reason);
         }
-        Offer { quote, unreachable, reservations_version }
+        offer
     });
     Ok(quoting.await)
 }
 
 impl Offer {
+    fn withdraw(&mut self, obstacle: String) {
+        self.quote.verdict = self.quote.verdict.and(Some(Verdict::Unknown));
+        self.quote.eta = None;
+        self.quote.earliest_ms = None;
+        self.obstacle = Some(obstacle);
+    }
+
+    /// Withdraws a promise if the source cannot read one of the order's entries.
+    async fn check_source(&mut self, fleet: &Rc<Fleet>, order: &Order, terms: &Terms) {
+        let Some(deadline_ms) = terms.deadline_ms else { return };
+        // The scan at the submission of such an order has opened every file.
+        let is_checked =
+            order.is_atomic() || order.terms.deadline_ms.is_some() && !order.terms.best_effort;
+        if is_checked || !self.is_promised() {
+            return;
+        }
+        let fault =
+            fleet.runtime.timeout(SOURCE_CHECK_MAX, orders::source_fault(fleet, order, deadline_ms)).await;
+        if let Ok(Some(cause)) = fault {
+            self.withdraw(cause.to_string());
+        }
+    }
+
     fn is_promised(&self) -> bool {
         self.quote.verdict == Some(Verdict::Promised)
     }
@@ -216,7 +249,7 @@ impl Offer {
             .bottleneck
             .as_ref()
             .map_or_else(|| "link".to_owned(), |it| describe::bottleneck(it, false));
-        (self.quote.verdict == Some(Verdict::Unknown)).then(|| match &self.unreachable {
+        (self.quote.verdict == Some(Verdict::Unknown)).then(|| match &self.obstacle {
             Some(reason) => reason.clone(),
             None => format!(
                 "the {link} could not be measured; check that the members reach each other's data port"
@@ -248,3 +281,5 @@ impl Offer {
 }
 
 const RESERVATIONS: &str = "reservations";
+/// The request that asks for the promise waits for this scan, and the quote ages meanwhile.
+const SOURCE_CHECK_MAX: Duration = Duration::from_secs(15);

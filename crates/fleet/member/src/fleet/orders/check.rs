@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dwcp_abi::wire::ErrorCode;
 use dwcp_consensus::ReplicaId;
-use dwcp_orchestration::order::{Invalid, Location, Order, Role};
+use dwcp_orchestration::order::{Invalid, Location, Order, Role, Terms};
 use dwcp_outcome::call::{Reply, encode_reply};
 use dwcp_outcome::{Cause, CauseKind};
 use serde::{Deserialize, Serialize};
@@ -102,6 +102,19 @@ pub(super) async fn ask(fleet: Rc<Fleet>, local: Rc<LocalMember>, name: String, 
         Ok(Some(answer)) => answer,
         Ok(None) => unavailable(CauseKind::Protocol, "sent an answer that this version does not understand"),
         Err(error) => Answer::Unavailable(unanswered(error).prefixed(&format!("{name} did not answer: "))),
+    }
+}
+
+/// Asks the source whether it can read all of an order that is about to get a promise. Returns its objection.
+pub(crate) async fn source_fault(fleet: &Rc<Fleet>, order: &Order, deadline_ms: u64) -> Option<Cause> {
+    let mut strict = order.as_recorded();
+    strict.terms = Terms { deadline_ms: Some(deadline_ms), ..Terms::default() };
+    let source = strict.sources.first()?.clone();
+    match ask(Rc::clone(fleet), fleet.cluster.member().ok()?, source, Arc::new(strict)).await {
+        Answer::Invalid(cause) => Some(cause),
+        // The owner of the cluster may lack the author's rights, and the quote itself notices a source that is down.
+        Answer::Denied(_) | Answer::Unavailable(_) => None,
+        Answer::Scanned { .. } | Answer::Holds | Answer::Accepts { .. } => None,
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) use access::{Access, AccessError, access};
 pub(crate) use audit::{audit, audit_end};
 pub(crate) use change::change;
 pub use change::withdraw;
-pub(crate) use check::{CHECK_SERVICE, answer_check, silence};
+pub(crate) use check::{CHECK_SERVICE, answer_check, silence, source_fault};
 pub(crate) use completion::{COMPLETION_SERVICE, handle_completion, send_completion};
 pub(crate) use dry_run::{DRY_RUN_SERVICE, answer_dry_run, deletions};
 pub use error::OrderError;
