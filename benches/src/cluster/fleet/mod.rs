@@ -9,6 +9,7 @@ mod dwcp;
 mod http;
 mod idle;
 mod lab;
+mod pair;
 mod rsync;
 mod simulator;
 mod syncthing;
@@ -24,7 +25,7 @@ use self::trial::{Case, Measured, Tool, Trial};
 use crate::harness::measure::in_mib;
 use crate::runner::{Build, Runner, Scenario, Stats, at_least, at_most, named, setting, stat};
 
-const ROWS: [&str; 13] = [
+const ROWS: [&str; 15] = [
     "single",
     "tree",
     "update",
@@ -33,6 +34,8 @@ const ROWS: [&str; 13] = [
     "join",
     "copy",
     "small",
+    "veth",
+    "release",
     "nat",
     "peak",
     "idle",
@@ -114,6 +117,8 @@ impl Bench<'_> {
             "agreement" => {
                 vec![self.agreement("equal links", Case::Single), self.agreement("mixed links", Case::Mixed)]
             }
+            "veth" => return pair::copies(self.runner, self.bytes),
+            "release" => return pair::updates(self.runner),
             "idle" => return idle::run(self.runner),
             _ => return simulator::run(self.runner),
         };
