@@ -19,6 +19,8 @@ pub(super) struct Downstream {
     pub(super) member: Member,
     /// The link of an audit bypasses the core.
     pub(super) is_audit: bool,
+    /// The member has every piece, and is about to close the link.
+    pub(super) is_complete: bool,
     /// The encoding of the latest request for a fresh piece, which applies to all that are outstanding.
     pub(super) fresh_encoding: Encoding,
     queue: VecDeque<Upload>,
@@ -55,6 +57,7 @@ impl Downstream {
             link,
             member,
             is_audit,
+            is_complete: false,
             fresh_encoding: Encoding::Plain,
             queue: VecDeque::new(),
             last_lane: 0,

@@ -44,6 +44,8 @@ pub(super) struct RunningPart {
     is_paused: bool,
     /// Whether other members may get segments and pieces.
     serves: bool,
+    /// Whether a member needed this source at its previous iteration.
+    was_needed: bool,
     /// Whether the storage has been told to keep the delivered data as baselines.
     has_kept_baselines: bool,
     /// When the oldest piece that has not been flushed was stored.
@@ -121,6 +123,7 @@ impl RunningPart {
             summary: Summary::default(),
             is_paused: false,
             serves: false,
+            was_needed: false,
             has_kept_baselines: false,
             unflushed_since: None,
             lease_expires_at: None,
@@ -296,6 +299,11 @@ impl RunningPart {
         lost.extend(self.serving.maintain(|member| self.serves && is_allowed(member), cx));
         let has_lost_link = !lost.is_empty();
         lost.into_iter().for_each(|input| self.handle(input, cx));
+        // Control ends a source with the counters of a report in which no member is connected.
+        if self.spec.role == Role::Source && self.was_needed != self.serving.is_needed() {
+            self.was_needed = !self.was_needed;
+            self.is_report_due = true;
+        }
         self.start_storage_job(cx);
         has_lost_link
     }

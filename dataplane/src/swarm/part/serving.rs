@@ -50,8 +50,14 @@ impl Serving {
         peers.all(|peer| cx.node.pacing().is_fast(peer))
     }
 
+    /// Whether the member has a link, and may still request something on it.
     pub(super) fn is_connected(&self, member: Member) -> bool {
-        self.links.iter().any(|downstream| downstream.member == member)
+        self.links.iter().any(|downstream| downstream.member == member && !downstream.is_complete)
+    }
+
+    /// Whether that is true of any member.
+    pub(super) fn is_needed(&self) -> bool {
+        self.links.iter().any(|downstream| !downstream.is_complete)
     }
 
     /// The number of items that are in memory or being loaded.
@@ -80,6 +86,7 @@ impl Serving {
             has_more |= downstream.receive(now, &mut frames);
             count_sent(downstream.member, std::mem::take(&mut downstream.sent_bytes));
             for frame in frames.drain(..) {
+                downstream.is_complete |= frame.request == Request::Complete;
                 match frame.request {
                     _ if !downstream.is_audit => requests.push((downstream.member, frame)),
                     Request::Piece(piece) => downstream.push(Item::Piece(piece), Encoding::Plain),
