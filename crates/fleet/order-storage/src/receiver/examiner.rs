@@ -45,6 +45,8 @@ struct Found {
     /// The piece's content, unless it was only compared.
     plain: Vec<u8>,
     has_baseline: bool,
+    /// See [`Existing::has_small_delta`].
+    has_small_delta: bool,
 }
 
 impl Examiner {
@@ -182,7 +184,7 @@ impl Examiner {
         if self.comparing.is_some() {
             return self.compare(shared, assembler, piece, found).map(|()| false);
         }
-        if found.via.is_none() {
+        if found.via.is_none() && !found.has_small_delta {
             match self.other_names.find(&mut assembler.tree.receiver, &existing(shared, piece)?, piece) {
                 Some(plain) => *found = Found { via: Some(Via::OtherFiles), plain, ..Found::default() },
                 None => self.twins.note_missing(piece),
@@ -246,6 +248,8 @@ fn look_up(shared: &Shared, piece: &Piece<'_>) -> Result<Found, Error> {
     let nothing = Found { starts_unchanged_file, ..Found::default() };
     Ok(if let Some(plain) = existing.in_final_files() {
         Found { via: Some(Via::FinalFiles), plain, ..nothing }
+    } else if existing.has_small_delta() {
+        Found { has_baseline: true, has_small_delta: true, ..nothing }
     } else if let Some(plain) = existing.in_previous_version() {
         Found { via: Some(Via::OtherFiles), plain, ..nothing }
     } else {

@@ -78,9 +78,18 @@ impl<'a> Existing<'a> {
             && self.piece.extents.iter().any(|extent| self.open_previous(extent).is_some())
     }
 
+    /// Whether the piece has small files of which few have changed. Its delta then costs less than looking for it.
+    pub(super) fn has_small_delta(&self) -> bool {
+        let is_small = matches!(self.piece.content, PieceContent::Delta { block_bytes, .. }
+            if block_bytes <= self.piece.length / SMALL_DELTA_DIVISOR);
+        is_small && self.piece.extents.len() > 1 && self.may_have_baseline()
+    }
+
     /// Applies the piece's delta to the previous version.
     pub(super) fn apply(&self, delta: &[u8]) -> Option<Vec<u8>> {
+        // The base may be this very version, for which the receiver has not looked if the delta is small.
         self.verified(codec::decode_delta(delta, self.piece.length, self))
+            .or_else(|| self.in_previous_version())
     }
 
     /// Reads the piece from the files that `open` returns. Returns `None` if one is missing, too short or unreadable.
@@ -176,3 +185,5 @@ impl Baseline for Existing<'_> {
         Ok(())
     }
 }
+
+const SMALL_DELTA_DIVISOR: u32 = 16;
