@@ -7,9 +7,10 @@ use std::path::Path;
 
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::disk::{INVENTORY_ENTRY_BYTES, InventoryEntry};
-use dwcp_fstree::Escaped;
+use dwcp_fstree::{Escaped, Operation};
 use nix::sys::stat::SFlag;
 
+use super::batch::Batch;
 use super::layout::{Position, file_type};
 use super::walk::{Visited, compare_paths, walk};
 
@@ -47,31 +48,58 @@ pub(super) fn write(
     mut select: impl FnMut(&Visited<'_>) -> io::Result<bool>,
 ) -> io::Result<Digests> {
     let temporary = path.with_extension("new");
-    let mut out = BufWriter::new(File::create(&temporary)?);
-    let mut content = blake3::Hasher::new_derive_key("dwcp release digest");
-    let mut metadata = blake3::Hasher::new();
+    let mut writer = Writer {
+        out: BufWriter::new(File::create(&temporary)?),
+        content: blake3::Hasher::new_derive_key("dwcp release digest"),
+        metadata: blake3::Hasher::new(),
+    };
+    let mut batch = Batch::new(tree)?;
     walk(tree, &mut |visited| {
         if !select(visited)? {
             return Ok(false);
         }
-        let entry = describe(visited, visited.hash()?);
-        out.write_all(&encode(&entry))?;
-        out.write_all(visited.path)?;
-        metadata.update([entry.mode, entry.owner, entry.group].map(u32::to_le_bytes).as_flattened());
-        // Whether a site has a device or a named pipe depends on its privileges.
-        if [SFlag::S_IFREG, SFlag::S_IFDIR, SFlag::S_IFLNK].contains(&file_type(entry.mode)) {
-            let portable_mode = entry.mode & (SFlag::S_IFMT.bits() | 0o100);
-            content
-                .update(visited.path)
-                .update(&[0])
-                .update(&portable_mode.to_le_bytes())
-                .update(&entry.hash);
+        batch.push(visited)?;
+        if batch.is_full() {
+            writer.append(&mut batch)?;
         }
         Ok(true)
     })?;
-    out.into_inner()?.sync_data()?;
+    writer.append(&mut batch)?;
+    writer.out.into_inner()?.sync_data()?;
     fs::rename(temporary, path)?;
-    Ok(Digests { content: content.finalize().into(), metadata })
+    Ok(Digests { content: writer.content.finalize().into(), metadata: writer.metadata })
+}
+
+/// A new inventory, and its hashes so far.
+struct Writer {
+    out: BufWriter<File>,
+    content: blake3::Hasher,
+    metadata: blake3::Hasher,
+}
+
+impl Writer {
+    /// Hashes the entries of a batch concurrently, and writes them in order.
+    fn append(&mut self, batch: &mut Batch) -> io::Result<()> {
+        let described = batch.drain(Operation::Read, |visited| {
+            io::Result::Ok((describe(visited, visited.hash()?), visited.path.to_vec()))
+        });
+        for described in described {
+            let (entry, path) = described?;
+            self.out.write_all(&encode(&entry))?;
+            self.out.write_all(&path)?;
+            self.metadata.update([entry.mode, entry.owner, entry.group].map(u32::to_le_bytes).as_flattened());
+            // Whether a site has a device or a named pipe depends on its privileges.
+            if [SFlag::S_IFREG, SFlag::S_IFDIR, SFlag::S_IFLNK].contains(&file_type(entry.mode)) {
+                let portable_mode = entry.mode & (SFlag::S_IFMT.bits() | 0o100);
+                self.content
+                    .update(&path)
+                    .update(&[0])
+                    .update(&portable_mode.to_le_bytes())
+                    .update(&entry.hash);
+            }
+        }
+        Ok(())
+    }
 }
 
 /// An open inventory.

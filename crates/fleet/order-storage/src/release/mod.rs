@@ -1,6 +1,7 @@
 //! A release: a tree that is built beside the current one, and then takes its name in one step.
 //! `docs/design/releases.md` has the design.
 mod adopt;
+mod batch;
 mod build;
 mod carry;
 mod edits;
