@@ -15,8 +15,11 @@ pub(super) async fn wait_and_describe(client: &Client, order: &Order) -> Option<
         return describe(order);
     }
     let ended = async {
+        // A source that is the author ends within milliseconds, and any other one after a round trip or two.
+        let mut pause = PAUSE_MIN;
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(pause).await;
+            pause = (2 * pause).min(PAUSE_MAX);
             // The order has succeeded, so an error here costs only this line.
             let latest = client.order(order.id).await.ok()?;
             if have_sources_ended(&latest) {
@@ -60,5 +63,6 @@ fn have_sources_ended(order: &Order) -> bool {
 }
 
 const BYTES_MIN: u64 = 1 << 20;
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(2);

@@ -127,10 +127,16 @@ impl Run {
         }
     }
 
-    /// Whether the status is newer than the first call, so that its counters include everything sent before that.
+    /// Whether the status counts everything that a source has sent before the first call. That is so if it is newer, or if
+    /// every partner had finished. The dataplane reports at once when that changes.
     pub(super) fn has_final_counters(&mut self, now: Instant) -> bool {
         let waited = now.duration_since(*self.served_at.get_or_insert(now));
-        waited >= STATUS_AGE_MAX || self.status.as_ref().is_some_and(|status| status.age < waited)
+        let is_final = |status: &PartStatus| {
+            let have_finished =
+                !status.partners.is_empty() && status.partners.iter().all(|it| !it.is_connected);
+            have_finished || status.age < waited
+        };
+        waited >= STATUS_AGE_MAX || self.status.as_ref().is_some_and(is_final)
     }
 
     /// Adds the part's counters to its end.
