@@ -6,7 +6,6 @@
 use std::path::Path;
 
 use rusqlite::Connection;
-use rusqlite::config::DbConfig;
 
 /// Restores the reserve if half of it is used up, and the disk has room.
 pub(crate) fn maintain(connection: &Connection, file: &Path) -> Result<(), Box<dyn std::error::Error>> {
@@ -17,8 +16,6 @@ pub(crate) fn maintain(connection: &Connection, file: &Path) -> Result<(), Box<d
     let wanted_bytes = pragma("page_count")? * page_bytes - free_bytes + RESERVE_BYTES_MIN;
     // The log starts again from its beginning well before it has used the reserve.
     connection.pragma_update(None, "wal_autocheckpoint", (RESERVE_BYTES_MIN / 4 / page_bytes) as u32)?;
-    // SQLite would otherwise delete the log when the replica stops, and another program could take its blocks.
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     let mut log = file.as_os_str().to_owned();
     log.push("-wal");
     let log_bytes = std::fs::metadata(log)?.len();

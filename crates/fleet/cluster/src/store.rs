@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::wire::{ExcerptChange, ExcerptEntry, ExcerptKey, ExcerptVersion, LongBytes};
 use dwcp_consensus::{Anchor, Bytes, Ed25519, Key, Reader, Wire};
-use rusqlite::{Connection, OptionalExtension};
+use rusqlite::{Connection, DEFAULT_NAME, FileControl, OptionalExtension};
 
 use crate::history::{HISTORY_MAX, SignedRoot};
 
@@ -326,6 +326,8 @@ fn connect(file: &Path) -> Result<Connection, StoreError> {
         std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600))?;
         connection.pragma_update(None, "journal_mode", "WAL")?;
         connection.pragma_update(None, "synchronous", "FULL")?;
+        // The log is part of the reserve for a full disk. The last connection to close would otherwise delete it.
+        connection.file_control(DEFAULT_NAME, FileControl::PersistWal(&mut 1))?;
         connection.execute_batch(TABLES)?;
         Ok(connection)
     };

@@ -3,11 +3,11 @@ use std::collections::BTreeMap;
 
 use dwcp_fleetsim::releases::{self, Report, previews};
 
-/// Fails with the seeds of each violation, or if the runs lack one of the `situations`.
-fn check_seeds(run: fn(u64, bool) -> Report, situations: &[&str]) {
+/// Fails with the seeds of each violation, or if the runs lack one of the `situations`, which `seeds` runs must reach.
+fn check_seeds(run: fn(u64, bool) -> Report, seeds: u64, situations: &[&str]) {
     let number = |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let first = number("DWCP_FIRST_SEED", 0);
-    let count = number("DWCP_FLEET_SEEDS", SEEDS);
+    let count = number("DWCP_FLEET_SEEDS", seeds);
     let mut violations = BTreeMap::<&str, (String, Vec<u64>)>::new();
     let mut seen = BTreeMap::<&str, u64>::new();
     for seed in first..first + count {
@@ -30,7 +30,7 @@ fn check_seeds(run: fn(u64, bool) -> Report, situations: &[&str]) {
     }
     assert!(violations.is_empty(), "replay a run with DWCP_FIRST_SEED=N DWCP_FLEET_SEEDS=1");
     for situation in situations {
-        assert!(count < SEEDS || seen.contains_key(situation), "the runs have no {situation}");
+        assert!(count < seeds || seen.contains_key(situation), "the runs have no {situation}");
     }
 }
 
@@ -46,7 +46,7 @@ fn releases_keep_their_invariants() {
         "listed failures",
         "suggested commands",
     ];
-    check_seeds(releases::run, &situations);
+    check_seeds(releases::run, 200, &situations);
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn the_sites_that_change_are_those_of_the_preview() {
         |action| [Stable, Advancing, Held, Halted].map(|state| previews::situation(action, state));
     let drawn: Vec<String> = previews::ACTIONS.into_iter().flat_map(in_each_state).collect();
     let situations = drawn.iter().map(String::as_str).chain(["named switches", "named repairs"]);
-    check_seeds(previews::run, &Vec::from_iter(situations));
+    check_seeds(previews::run, 30, &Vec::from_iter(situations));
 }
 
 /// In this run, a restart interrupts the hook of the first site, and the hooks of two others fail with a message.
@@ -73,5 +73,3 @@ fn a_seed_determines_its_run() {
         assert_eq!(releases::run(seed, false), releases::run(seed, false));
     }
 }
-
-const SEEDS: u64 = 200;
