@@ -77,6 +77,31 @@ fn the_preview_of_an_abort_names_a_sites_own_release_and_the_hold_that_stays() {
 }
 
 #[test]
+fn the_preview_names_the_sites_that_wait_for_a_resume() {
+    let mut shops = on_v2(3);
+    shops.release("land=fr", 3, json!({"canaries": "n1", "steps": steps(34, 3600)}));
+    assert_eq!(shops.count(3), 1);
+    shops.dwcp("releases pause till/live").unwrap();
+    let notes = shops.preview("releases promote till/live").notes;
+    let waiting = notes[0].strip_prefix("v3 stays paused, and resuming it switches ").unwrap();
+    shops.dwcp("releases promote till/live").unwrap();
+    assert_eq!(shops.count(3), 1);
+    shops.dwcp("releases resume till/live").unwrap();
+    assert_eq!(shops.count(3), 1 + waiting.split(", ").count());
+}
+
+#[test]
+fn the_preview_of_a_rollback_names_the_sites_that_it_leaves_out() {
+    let mut shops = on_v2(2);
+    shops.release("n1", 3, json!({}));
+    let effect = shops.preview("releases rollback till/live v1 --to land=fr");
+    assert_eq!(
+        effect.lines()[1..],
+        ["n2: switch from v2 to v1", "the rollback leaves out n1, because v3 stays in force for n1"]
+    );
+}
+
+#[test]
 fn the_preview_of_a_hook_names_the_sites_that_follow_the_halt() {
     let mut shops = on_v2(3);
     shops.0.behaviours.insert(3, Behaviour::Fails);

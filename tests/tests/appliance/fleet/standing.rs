@@ -235,7 +235,9 @@ fn a_receiver_whose_data_is_gone_is_reported_and_a_retry_fills_it() {
     let builds = paris.export("builds", "--members all");
     let data = lyon.export("data", "--access write --members paris");
     write_tree(&builds.join("v1/below"), 200_000, 1);
-    paris.ok("replicate paris:builds/v1 --to lyon --into data/ --delete --keep");
+    // Other data in the destination must not hide the loss.
+    fs::write(data.join("other"), "other").unwrap();
+    paris.ok(&format!("replicate paris:{}/v1 --to lyon --into data/ --delete --keep", builds.display()));
     wait_for_record(paris, 1, "lyon");
     let lose = || {
         lyon.stop().unwrap();

@@ -38,7 +38,7 @@ pub use release::{Readiness, readiness};
 pub use release_plan::{AtomicCopy, ReleasePlan, Restored, Reverted, Rollback, Waves, Window};
 pub use report::{Difference, Omission, Report, ReportedCause, last_lines};
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};
-pub use sequence::{Claim, Clearance, Footprint, Stage, clearance};
+pub use sequence::{Claim, Clearance, Footprint, Stage, arriving_name, clearance};
 pub use standing::{Keep, Watched, replaced_by, replacement};
 pub use versions::{base_path, normalized, retryable_receivers};
 pub use wave::Wave;

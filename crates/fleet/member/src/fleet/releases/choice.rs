@@ -88,7 +88,10 @@ impl<'a> Choices<'a> {
             Origin::Stored | Origin::Derived => format!("`--to {}`", shell_word(&group.record.selector)),
         };
         let choices: Vec<String> = self.groups.iter().map(describe).collect();
-        OrderError::Invalid(format!("choose the sites with {}", choices.join(" or ")))
+        OrderError::Invalid(format!(
+            "the path has releases for several groups; choose the sites with {}",
+            choices.join(" or ")
+        ))
     }
 }
 

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_api::{ReleaseChangeTime, ReleaseEffect, ReleaseSiteChange, ReleaseWork, Timestamp};
+use dwcp_orchestration::order::{Intent, Membership};
 use dwcp_orchestration::release::{
-    Catalog, Effect, Group, Presence, Record, SiteChange, Situation, Tree, When, Work,
+    Catalog, Effect, Group, Operation, Presence, Record, SiteChange, Situation, Tree, When, Work,
 };
 
 use super::plan::Plan;
@@ -58,6 +59,8 @@ pub(super) fn describe_effect(fleet: &Fleet, snapshot: &Snapshot, plan: &Plan<'_
         let before = catalog.group(&group.author, &group.record).map(|it| &it.record);
         notes.extend(notes_on_waves(&after, group, before, &presence));
     }
+    notes.extend(notes_on_pauses(catalog, plan, &situation, &after, &changes));
+    notes.extend(notes_on_other_groups(plan, &situation, &after));
     let mut token = blake3::Hasher::new_derive_key("dwcp release effect");
     token.update(&serde_json::to_vec(&(path, &plan.summary, &plan.subjects, &notes)).unwrap_or_default());
     let mut caused: Vec<_> =
@@ -83,6 +86,59 @@ fn identity(change: &SiteChange, name_of: &impl Fn(&Tree) -> Option<String>) -> 
         "{:?}",
         (&change.site, is_deferred, change.work, change.from.as_ref().and_then(name_of), name_of(&change.to))
     )
+}
+
+/// A paused release hides the effect of an action until it is resumed.
+fn notes_on_pauses(
+    catalog: &Catalog,
+    plan: &Plan<'_>,
+    situation: &Situation<'_, impl Membership>,
+    after: &Catalog,
+    changes: &[SiteChange],
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    for release in after.active_at(situation.path).flat_map(|group| group.record.active()) {
+        if after.order(release.id).is_none_or(|ledger| ledger.terms.intent != Intent::Pause) {
+            continue;
+        }
+        let mut operations = plan.operations.clone();
+        operations.push(Operation::Intend(release.id, Intent::Run));
+        let resumed = catalog.effect(&operations, situation).changes;
+        let waiting = resumed.into_iter().filter(|it| it.when == When::Now && !changes.contains(it));
+        let waiting: Vec<String> = waiting.map(|change| change.site).collect();
+        if !waiting.is_empty() {
+            notes.push(format!(
+                "{} stays paused, and resuming it switches {}",
+                label(release),
+                listed(&waiting)
+            ));
+        }
+    }
+    notes
+}
+
+/// A rollback leaves out the sites that follow a later release of another selector.
+fn notes_on_other_groups(
+    plan: &Plan<'_>,
+    situation: &Situation<'_, impl Membership>,
+    after: &Catalog,
+) -> Vec<String> {
+    let selector = plan.operations.iter().find_map(|operation| match operation {
+        Operation::Replace(order, _) if order.reverted().is_none() => order.selector(),
+        _ => None,
+    });
+    let Some(selector) = selector else { return Vec::new() };
+    let mut others = BTreeMap::<(String, String), Vec<String>>::new();
+    for site in situation.membership.selected(selector) {
+        let offers = after.offers(situation.path, &site);
+        if let Some(offer) = offers.first().filter(|offer| offer.group.record.selector != selector) {
+            others.entry((label(offer.release), offer.group.record.selector.clone())).or_default().push(site);
+        }
+    }
+    let describe = |((release, other), sites): ((String, String), Vec<String>)| {
+        format!("the rollback leaves out {}, because {release} stays in force for {other}", listed(&sites))
+    };
+    others.into_iter().map(describe).collect()
 }
 
 fn notes_on_waves(

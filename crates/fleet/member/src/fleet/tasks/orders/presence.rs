@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_abi::wire::ErrorCode;
-use dwcp_orchestration::order::{End, Kind, Ledger, OrderId, Outcome, Role};
+use dwcp_orchestration::order::{End, Kind, Ledger, OrderId, Outcome, Role, arriving_name};
 
 use super::checks::pause_after;
 use crate::fleet::{Fleet, orders};
@@ -42,7 +42,12 @@ fn delivered(fleet: &Fleet, id: OrderId) -> Option<(Arc<Ledger>, End)> {
 }
 
 async fn monitor(fleet: Rc<Fleet>, id: OrderId) {
-    while let Some((ledger, end)) = delivered(&fleet, id) {
+    loop {
+        // `run` ends this task if the order stays away, but it may not see a short gap.
+        let Some((ledger, end)) = delivered(&fleet, id) else {
+            fleet.runtime.sleep(super::TICK).await;
+            continue;
+        };
         let started = fleet.now().instant;
         let was_refilled = is_refilled(&fleet, &ledger);
         let Some(size) = measure(&fleet, &ledger).await else {
@@ -120,7 +125,7 @@ async fn measure(fleet: &Fleet, ledger: &Ledger) -> Option<Size> {
     }
     // A single file takes the destination's own name unless that is a directory, and an export arrives as its contents.
     let (own, is_directory) = scan(fleet, &destination).await?;
-    let may_be_export = ledger.order.from.path().is_some_and(|path| path.starts_with('/'));
+    let may_be_export = arriving_name(&ledger.order, &ledger.author).is_none();
     Some(if is_directory && !may_be_export { named } else { own })
 }
 
