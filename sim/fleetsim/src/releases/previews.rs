@@ -32,6 +32,10 @@ pub const ACTIONS: [&str; 15] = [
     "rerun-hook a site",
 ];
 
+/// The states in which each action must be drawn.
+pub const STATES: [ReleaseState; 4] =
+    [ReleaseState::Stable, ReleaseState::Advancing, ReleaseState::Held, ReleaseState::Halted];
+
 /// Runs one seed. With `is_traced`, it prints what happens.
 pub fn run(seed: u64, is_traced: bool) -> Report {
     let mut world = shops(seed, Layout::OneVoter, 2 + (seed % 3) as usize);
@@ -40,13 +44,20 @@ pub fn run(seed: u64, is_traced: bool) -> Report {
         world.nodes[1..].iter_mut().for_each(|shop| shop.trees.current = Some(Tree::default()));
     }
     let mut run = Run { world, report: Report::default(), last_build: 0 };
-    for _ in 0..run.world.random.random_range(0..3) {
+    // Chance alone would rarely reach some pairs of an action and a state, so the seeds take turns at starting with each.
+    let action = ACTIONS[seed as usize % ACTIONS.len()];
+    let state = STATES[seed as usize / ACTIONS.len() % STATES.len()];
+    let releases_min = u32::from(action.starts_with("rollback"));
+    for _ in 0..run.world.random.random_range(releases_min..3) {
         run.release("land=fr", ReleaseOptions::default());
     }
+    run.reach(state);
+    run.act(action);
     for _ in 0..ROUNDS {
         run.change_state();
         for _ in 0..ACTIONS_PER_ROUND {
-            run.act();
+            let action = choose(&mut run.world, &ACTIONS);
+            run.act(action);
         }
     }
     run.report
@@ -94,6 +105,24 @@ impl Run {
         self.settle(QUIET_S);
     }
 
+    /// Adds a release that comes to rest in this state.
+    fn reach(&mut self, state: ReleaseState) {
+        let mut options = ReleaseOptions::default();
+        if state != ReleaseState::Stable {
+            options.steps = [1, 100].map(|percent| ReleaseStep { percent, soak_s: HOUR_S }).into();
+        }
+        if state == ReleaseState::Halted {
+            self.world.behaviours.insert(self.last_build + 1, Behaviour::Fails);
+        }
+        self.release("land=fr", options);
+        self.world.behaviours.clear();
+        if state == ReleaseState::Held {
+            let hold = Command::parse(&format!("dwcp releases hold {PATH}")).expect("the command is valid");
+            self.send(hold).expect("a candidate can be held");
+        }
+        self.settle(CHECK_S);
+    }
+
     /// Adds a fault and a release. Hooks fail only here, because a preview assumes that they succeed.
     fn change_state(&mut self) {
         let world = &mut self.world;
@@ -134,10 +163,9 @@ impl Run {
         releases::list(self.world.fleet(HUB).expect("the hub runs")).destinations
     }
 
-    fn act(&mut self) {
+    fn act(&mut self, action: &'static str) {
         let listed = self.list();
         let Some(seen) = listed.choose(&mut self.world.random) else { return };
-        let action = choose(&mut self.world, &ACTIONS);
         let Some(command) = self.command(action, seen) else { return };
         self.report.count(situation(action, seen.state).leak());
         let asked = command.clone();
@@ -218,8 +246,8 @@ pub fn situation(action: &str, state: ReleaseState) -> String {
     format!("{action} while {state:?}")
 }
 
-const ROUNDS: usize = 3;
-const ACTIONS_PER_ROUND: usize = 4;
+const ROUNDS: usize = 2;
+const ACTIONS_PER_ROUND: usize = 3;
 const HOUR_S: u64 = 3600;
 const QUIET_S: u64 = 6;
 /// Each site checks its tree within this time, and its author notices its absence.

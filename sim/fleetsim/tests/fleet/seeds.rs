@@ -51,12 +51,10 @@ fn releases_keep_their_invariants() {
 
 #[test]
 fn the_sites_that_change_are_those_of_the_preview() {
-    use dwcp_api::ReleaseState::{Advancing, Halted, Held, Stable};
-    let in_each_state =
-        |action| [Stable, Advancing, Held, Halted].map(|state| previews::situation(action, state));
+    let in_each_state = |action| previews::STATES.map(|state| previews::situation(action, state));
     let drawn: Vec<String> = previews::ACTIONS.into_iter().flat_map(in_each_state).collect();
     let situations = drawn.iter().map(String::as_str).chain(["named switches", "named repairs"]);
-    check_seeds(previews::run, 30, &Vec::from_iter(situations));
+    check_seeds(previews::run, drawn.len() as u64, &Vec::from_iter(situations));
 }
 
 /// In this run, a restart interrupts the hook of the first site, and the hooks of two others fail with a message.
