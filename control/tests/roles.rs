@@ -27,8 +27,8 @@ const ROLES: [(&str, &str); 3] = [
         "GET transfers/7/report;
         POST /circuit-breaker/reset datasets datasets/paris/fetch datasets/paris/verify drain orders orders/quote
             orders/7/retry orders/7/revert orders/7/withdraw peers/paris/ping releases/change releases/repair
-            releases/rollback transfers transfers/quote transfers/7/pause transfers/7/resume watches watches/7/resume
-            confirmations/7 transfers/lists;
+            releases releases/preview releases/rollback transfers transfers/quote transfers/7/pause transfers/7/resume
+            watches watches/7/resume confirmations/7 transfers/lists;
         PATCH orders/7 transfers/7;
         DELETE drain orders/7 transfers/7 watches/7",
     ),
