@@ -124,7 +124,7 @@ impl Dataplane for FluidDataplane {
                 let probe = Probe::new(index, member_named(&peer).into(), direction, duration, reply);
                 return self.0.borrow_mut().probes.push(probe);
             }
-            Query::Scan(source, _, reply) => reply.with(Ok(Scan {
+            Query::Scan(source, _, reply) | Query::ScanRelease(source, _, reply) => reply.with(Ok(Scan {
                 bytes: size_of_source(&source.path),
                 files: 1,
                 is_directory: true,
