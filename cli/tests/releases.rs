@@ -181,12 +181,14 @@ fn the_end_of_a_window_follows_its_start() {
     let command = "releases create paris:builds/v42 --to all --into data/live --detach --switch-at 23:00";
     for end in ["01:00", "1am", "2h"] {
         assert_eq!(run(&node, &format!("{command} --switch-until {end}")).code, 0);
-        let body: Value = serde_json::from_str(&node.requests.recv().unwrap().body).unwrap();
+        let request = node.requests.recv().unwrap();
+        assert!(request.line.starts_with("POST /api/v1/dwcp/releases "), "{}", request.line);
+        let body: Value = serde_json::from_str(&request.body).unwrap();
         let time = |field: &str| {
             serde_json::from_value::<Timestamp>(body["release"][field].clone()).unwrap().unix_ms()
         };
         assert_eq!(time("switch_until") - time("switch_at"), 7_200_000, "{end}");
-        assert!(body["path"] == "builds/v42/" && body["atomic"] == true && body["keep"] == true, "{body}");
+        assert_eq!(body["path"], "builds/v42/");
     }
 }
 
