@@ -182,7 +182,7 @@ fn the_end_of_a_window_follows_its_start() {
     for end in ["01:00", "1am", "2h"] {
         assert_eq!(run(&node, &format!("{command} --switch-until {end}")).code, 0);
         let request = node.requests.recv().unwrap();
-        assert!(request.line.starts_with("POST /api/v1/dwcp/releases "), "{}", request.line);
+        assert_eq!(request.line, "POST /api/v1/dwcp/releases");
         let body: Value = serde_json::from_str(&request.body).unwrap();
         let time = |field: &str| {
             serde_json::from_value::<Timestamp>(body["release"][field].clone()).unwrap().unix_ms()

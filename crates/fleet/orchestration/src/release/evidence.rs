@@ -149,6 +149,16 @@ impl Catalog {
                 (Some(end), _) => Trial::of(ledger.id, end),
                 // A site deletes its end if it leaves the group or tries again, but its report stays.
                 (None, Some(trees)) if trees.rejected.contains(&ledger.id) => Trial::Failed,
+                // The site returns from a later release that was removed. It cannot take part until that order has ended
+                // there, and another site must not take its place meanwhile.
+                (None, Some(trees))
+                    if trees.last_order > ledger.id
+                        && !trees.has_tried(ledger.id)
+                        && has_place(&name)
+                        && presence(name) != Presence::Active =>
+                {
+                    Trial::Withdrawn
+                }
                 (None, _) => Trial::Pending,
             };
             let trial =
