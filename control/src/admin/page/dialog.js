@@ -37,7 +37,10 @@ async function openDialog(action) {
   });
   show(dialog);
 
-  /** Shows the action's effect, and offers to confirm exactly that. @param {Content} reason Why it is shown again. */
+  /**
+   * Shows the action's effect, and offers to confirm exactly that.
+   * @param {Content} reason Why it is shown again.
+   */
   async function offer(reason) {
     /** @type {string | undefined} */
     let token;
