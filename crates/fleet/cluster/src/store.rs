@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::wire::{ExcerptChange, ExcerptEntry, ExcerptKey, ExcerptVersion, LongBytes};
 use dwcp_consensus::{Anchor, Bytes, Ed25519, Key, Reader, Wire};
-use rusqlite::{Connection, DEFAULT_NAME, FileControl, OptionalExtension};
+use rusqlite::{Connection, OptionalExtension};
 
 use crate::history::{HISTORY_MAX, SignedRoot};
 
@@ -303,6 +303,15 @@ impl Store {
     }
 }
 
+impl Drop for Store {
+    fn drop(&mut self) {
+        // This fails whenever another connection is open, which then keeps the log in its turn.
+        if let Err(error) = crate::reserve::keep_log(&self.connection, &self.file) {
+            tracing::trace!(component = "acp", %error, "the log of the cluster's records is left to SQLite");
+        }
+    }
+}
+
 /// Deletes the records, which ends this node's membership.
 pub(crate) fn remove(file: &Path) -> Result<(), StoreError> {
     for suffix in ["", "-wal", "-shm"] {
@@ -326,8 +335,6 @@ fn connect(file: &Path) -> Result<Connection, StoreError> {
         std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600))?;
         connection.pragma_update(None, "journal_mode", "WAL")?;
         connection.pragma_update(None, "synchronous", "FULL")?;
-        // The log is part of the reserve for a full disk. The last connection to close would otherwise delete it.
-        connection.file_control(DEFAULT_NAME, FileControl::PersistWal(&mut 1))?;
         connection.execute_batch(TABLES)?;
         Ok(connection)
     };
@@ -409,6 +416,27 @@ mod tests {
         let epoch_config = EpochConfig::new(0, ProtocolKind::Pbft, vec![member], None).unwrap();
         let anchor = Anchor { epoch_config, position: 0, origin: Digest::default() };
         Identity { replica: 0, cluster: [3; 32], signing: [4; 32], random: [5; 32], anchor }
+    }
+
+    #[test]
+    fn a_closed_database_keeps_the_space_of_its_log_but_is_complete_without_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("cluster.db");
+        let open = || Store::open(&file).unwrap().unwrap().0;
+        Store::create(&file, &identity()).unwrap();
+        let first = open();
+        first.reserve();
+        // A connection that is not the last one leaves the log to the others.
+        drop(open());
+        first.put_note(Note::RestorePoint, b"old").unwrap();
+        drop(first);
+        assert!(std::fs::metadata(directory.path().join("cluster.db-wal")).unwrap().len() >= 4 << 20);
+
+        let copy = std::fs::read(&file).unwrap();
+        open().put_note(Note::RestorePoint, b"new").unwrap();
+        assert_eq!(open().note(Note::RestorePoint).unwrap().unwrap(), b"new");
+        std::fs::write(&file, copy).unwrap();
+        assert_eq!(open().note(Note::RestorePoint).unwrap().unwrap(), b"old");
     }
 
     #[test]
