@@ -16,6 +16,7 @@ pub(crate) struct SampledSource {
     /// The size without holes.
     pub(crate) data_bytes: u64,
     pub(crate) entries: u64,
+    pub(crate) unreadable: u64,
     pub(crate) sample: SizeSample,
 }
 
@@ -43,6 +44,8 @@ pub(crate) struct WireBytes {
     pub(crate) is_size_known: bool,
     /// If false, the data counts as incompressible only until a sample or the first bytes show better.
     pub(crate) is_ratio_known: bool,
+    /// The entries that have failed or cannot be read, and that the sizes therefore leave out.
+    pub(crate) failures: u64,
 }
 
 impl Jobs {
@@ -105,6 +108,8 @@ impl WireBytes {
         let payload_left = total.saturating_sub(counts.bytes_done) as f64;
         let has_evidence = counts.bytes_moved >= OBSERVED_BYTES_MIN;
         let observed = has_evidence.then(|| counts.bytes_wire as f64 / counts.bytes_moved as f64);
+        // The job's own scan knows better, because its options may skip an entry that the walk could not read.
+        let unreadable = if is_scanned { 0 } else { source.map_or(0, |source| source.unreadable) };
         // If the job sends other files than the walk found, the places of the sample do not match its data.
         let source = source.filter(|source| source.bytes.abs_diff(total) <= total / MISMATCH_DIVISOR);
         let ratio = source.map_or(WireRatio::unsampled(observed), |source| {
@@ -121,6 +126,7 @@ impl WireBytes {
             is_size_known: is_scanned || expected.is_some_and(|expected| expected >= counts.bytes_total),
             // The first bytes of a send decide nothing, because its sample is about to arrive.
             is_ratio_known: source.is_some() || has_evidence && request.direction == Direction::Fetch,
+            failures: counts.failures.max(unreadable),
         }
     }
 
@@ -135,6 +141,7 @@ impl WireBytes {
             payload_left: bytes,
             is_size_known: true,
             is_ratio_known: true,
+            failures: 0,
         }
     }
 }

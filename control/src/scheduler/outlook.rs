@@ -71,6 +71,11 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
         Feasibility::Infeasible => {
             (DeadlineState::Infeasible, format!("{need}, which is too much for {bottleneck}"))
         }
+        // A partial transfer misses its deadline. It is not refused, because the other entries are still wanted.
+        _ if job.size.failures > 0 => {
+            let reason = format!("{} of its entries cannot be read or written", job.size.failures);
+            (DeadlineState::AtRisk, reason)
+        }
         // A scan can only add bytes, so an incomplete size is enough to refuse a deadline, but not to promise it.
         _ if !job.is_size_known => {
             (DeadlineState::Unknown, "its size is not known until the scan ends".to_owned())

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::LongBytes;
 use dwcp_abi::ipc::swarm::{self as ipc, Command};
 use dwcp_abi::wire::ErrorCode;
@@ -89,14 +90,30 @@ impl Swarms {
         self.query(TREE_TIMEOUT, command).await?.scan.ok_or_else(no_result)
     }
 
-    /// Measures the source of a release, and fails if a selected entry cannot be read.
-    pub(crate) async fn scan_release(
+    /// Measures a source tree, and fails if a selected entry cannot be read.
+    pub(crate) async fn scan_whole(
         &self,
         source: &LocalPath,
         options: &PartOptions,
     ) -> Result<Scan, SwarmError> {
-        let command = |token| Command::ScanRelease(tree_query(token, source, options));
+        let command = |token| Command::ScanWhole(tree_query(token, source, options));
         self.query(TREE_TIMEOUT, command).await?.scan.ok_or_else(no_result)
+    }
+
+    /// Looks for the files that this node has received in the order `key`.
+    pub(crate) async fn find_files(
+        &self,
+        destination: &LocalPath,
+        options: &PartOptions,
+        key: OrderKey,
+        settled_by: u64,
+    ) -> Result<Presence, SwarmError> {
+        let command = |token| {
+            let tree = tree_query(token, destination, options);
+            Command::FindFiles(ipc::FindFiles { tree, order: key, settled_by })
+        };
+        let bytes = self.query(TREE_TIMEOUT, command).await?.bytes.ok_or_else(no_result)?;
+        Presence::decode(&bytes).map_err(|_| no_result())
     }
 
     /// The size of the file system that holds a destination, which need not exist yet.

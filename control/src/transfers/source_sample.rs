@@ -26,15 +26,16 @@ pub(crate) async fn sample(runtime: &Path, config: &Config, request: &JobRequest
             walk_ms_max: walk_time.as_millis() as u32,
             compresses,
             uses_zstd,
+            opens_files: request.deadline.is_some(),
             options: request.options.tree,
             filters: &join_filters(&request.options.filters),
             paths: &join_paths(&request.sources),
         })?;
-        let SampledPaths { bytes, data_bytes, entries, thousandths } =
+        let SampledPaths { bytes, data_bytes, entries, unreadable, thousandths } =
             SampledPaths::decode(&response).map_err(io::Error::other)?;
         let thousandths =
             thousandths.as_chunks::<2>().0.iter().map(|pair| u16::from_le_bytes(*pair)).collect();
-        Ok(SampledSource { bytes, data_bytes, entries, sample: SizeSample { thousandths } })
+        Ok(SampledSource { bytes, data_bytes, entries, unreadable, sample: SizeSample { thousandths } })
     };
     let (done, result) = oneshot::channel();
     // The runtime waits for its own threads when control stops, so a hung mount must not block one of them.

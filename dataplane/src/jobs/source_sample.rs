@@ -18,16 +18,17 @@ pub(super) fn sample(request: &SamplePaths<'_>, own_files: &OwnFiles) -> io::Res
     let trees: Result<Vec<Tree>, _> = strings(request.paths).map(|path| path.map(tree)).collect();
     let codec = if request.uses_zstd { Choice::ZSTD_3 } else { Choice::LZ4 };
     let end = Instant::now() + Duration::from_millis(request.walk_ms_max.into());
-    let found = estimate_all(&trees.map_err(io::Error::other)?, request.compresses.then_some(codec), || {
-        Instant::now() > end
-    })
-    .map_err(io::Error::other)?;
+    let trees = trees.map_err(io::Error::other)?;
+    let codec = request.compresses.then_some(codec);
+    let found = estimate_all(&trees, codec, request.opens_files, || Instant::now() > end)
+        .map_err(io::Error::other)?;
     let thousandths: Vec<u8> =
         found.sample.thousandths.iter().flat_map(|ratio| ratio.to_le_bytes()).collect();
     let sampled = SampledPaths {
         bytes: found.bytes,
         data_bytes: found.data_bytes,
         entries: found.entries,
+        unreadable: found.unreadable,
         thousandths: &thousandths,
     };
     let mut response = vec![0; SHORT_BYTES_MAX];

@@ -1,16 +1,17 @@
 //! Resolves an order's destination and its `--backup-dir`. The rules for that directory are those of a transfer. Every
-//! function but [`locate`] and [`check_switch`] may block on the file system.
+//! function but [`locate`], [`check_switch`] and [`find_files`] may block on the file system.
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use dwcp_abi::ipc::swarm::{PathQuery, Scan};
+use dwcp_abi::codec::Encoded as _;
+use dwcp_abi::ipc::swarm::{FindFiles, PathQuery, Presence, Scan};
 use dwcp_abi::wire::{ErrorCode, Safeguards, TreeOptions};
-use dwcp_fstree::{BackupDir, Root};
+use dwcp_fstree::{BackupDir, Request, Root};
 use dwcp_order_storage::{DryRun, Release};
 
 use super::context::Context;
-use super::locations::{Location, refusal_of};
+use super::locations::{Location, part_directory, refusal_of};
 use super::queries::{Answer, Queries};
 use crate::jobs::backup_rules::{BackupCandidate, refused};
 use crate::jobs::pins::destination_root;
@@ -36,6 +37,21 @@ pub(super) fn check_switch(queries: &Queries, query: &PathQuery<'_>, cx: &Contex
     let location = Location::new(&query.path, &cx.config);
     queries.start(query.token, cx, move || {
         Release::probe(&location.root()?).map(|()| Answer::Done).map_err(|error| refusal_of(&error))
+    });
+}
+
+/// Looks for the files that a finished receiver has delivered.
+pub(super) fn find_files(queries: &Queries, query: &FindFiles<'_>, cx: &Context) {
+    let FindFiles { tree, order, settled_by } = *query;
+    let location = Location::new(&tree.path, &cx.config);
+    let request = Request::of_order(tree.options, tree.filters);
+    let directory = part_directory(&cx.state_directory, &order);
+    queries.start(tree.token, cx, move || {
+        let found = dwcp_order_storage::presence(&directory, &location.root()?, &request?, settled_by)
+            .map_err(|error| refusal_of(&error))?;
+        let mut bytes = [0; size_of::<Presence>()];
+        let length = found.encode(&mut bytes).expect("the record has no padding");
+        Ok(Answer::Bytes(bytes[..length].to_vec()))
     });
 }
 

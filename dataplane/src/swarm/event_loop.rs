@@ -167,7 +167,8 @@ impl EventLoop {
                 parts.by_order.entry(lease.order).and_modify(|part| part.set_lease(&lease, cx.now));
             }
             Command::Scan(scan) => self.queries.scan(&scan, Unreadable::Count, cx),
-            Command::ScanRelease(scan) => self.queries.scan(&scan, Unreadable::Refuse, cx),
+            Command::ScanWhole(scan) => self.queries.scan(&scan, Unreadable::Refuse, cx),
+            Command::FindFiles(query) => super::destination::find_files(&self.queries, &query, cx),
             Command::Locate(query) => super::destination::locate(&self.queries, &query, cx),
             Command::List(page) => super::dry_run::list(&self.queries, &page, cx),
             Command::DryRun(page) => super::dry_run::compare(&self.queries, &page, cx),

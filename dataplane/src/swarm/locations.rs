@@ -2,7 +2,7 @@
 //! not record the role of its caller, so none may touch the node's own files.
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use dwcp_abi::ipc::swarm::LocalPath;
@@ -132,4 +132,17 @@ impl Location {
 /// Converts an error of the storage into the code and text for control.
 pub(super) fn refusal_of(error: &dwcp_order_storage::Error) -> Refusal {
     error.cause()
+}
+
+pub(super) fn part_directory(state_directory: &Path, order: &[u8; 16]) -> PathBuf {
+    orders_directory(state_directory).join(directory_name(order))
+}
+
+pub(super) fn orders_directory(state_directory: &Path) -> PathBuf {
+    state_directory.join("swarms")
+}
+
+/// An order's key in hexadecimal.
+pub(super) fn directory_name(order: &[u8; 16]) -> String {
+    format!("{:032x}", u128::from_be_bytes(*order))
 }

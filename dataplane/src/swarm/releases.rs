@@ -6,10 +6,9 @@ use dwcp_abi::ipc::swarm::{self as ipc, KEPT_DIGESTS_MAX, ReleaseCondition, Rele
 use dwcp_order_storage::{Depth, Inspection, Release, ReleaseSpec, SwitchSpec};
 
 use super::context::Context;
-use super::locations::{Location, refusal_of};
+use super::locations::{Location, part_directory, refusal_of};
 use super::pins::PinnedRoot;
 use super::queries::{Answer, Queries};
-use super::storage::part_directory;
 use super::versions::unless_zero;
 use crate::jobs::pins::destination_root;
 use crate::runtime_config::Refusal;

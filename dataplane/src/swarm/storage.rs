@@ -21,7 +21,7 @@ use super::arrivals::{Arrival, Arrivals};
 use super::context::Context;
 use super::destination::backup_dir;
 use super::inbox::{Message, Swarms};
-use super::locations::Location;
+use super::locations::{Location, directory_name, orders_directory, part_directory};
 use super::pins::{PinnedRoot, PinnedSource, reach_of};
 use crate::jobs::earlier_runs;
 
@@ -561,19 +561,6 @@ fn remove_directory(directory: &Path) {
         }
         Ok(()) | Err(_) => {}
     }
-}
-
-pub(super) fn part_directory(state_directory: &Path, order: &[u8; 16]) -> PathBuf {
-    orders_directory(state_directory).join(directory_name(order))
-}
-
-fn orders_directory(state_directory: &Path) -> PathBuf {
-    state_directory.join("swarms")
-}
-
-/// An order's key in hexadecimal.
-pub(super) fn directory_name(order: &[u8; 16]) -> String {
-    format!("{:032x}", u128::from_be_bytes(*order))
 }
 
 fn failed(refusal: Refusal) -> Error {

@@ -109,8 +109,9 @@ async fn call(local: Option<Arc<LocalMember>>, call: OutgoingCall) -> Result<Vec
 async fn ask(swarms: &Swarms, query: Query) -> Option<Completion> {
     match query {
         Query::Scan(source, options, reply) => answer(reply, swarms.scan(&source, &options)).await,
-        Query::ScanRelease(source, options, reply) => {
-            answer(reply, swarms.scan_release(&source, &options)).await
+        Query::ScanWhole(source, options, reply) => answer(reply, swarms.scan_whole(&source, &options)).await,
+        Query::FindFiles(path, options, key, settled_by, reply) => {
+            answer(reply, swarms.find_files(&path, &options, key, settled_by)).await
         }
         Query::Space(path, reply) => answer(reply, swarms.space(&path)).await,
         Query::Locate(path, options, reply) => answer(reply, swarms.locate(&path, &options)).await,

@@ -31,7 +31,9 @@ pub use error::Error;
 pub use holder::{Encoding, Holder, ManifestId, Status};
 pub use listing::LISTING_BYTES_MAX;
 pub use pool::{CopyInfo, Damage, Fault, Pool, RULE_BYTES_MAX, StoredCopy};
-pub use receiver::{Accepted, Base, Block, Destination, DryRun, Receipts, Sink, SinkSpec, Summary, dry_run};
+pub use receiver::{
+    Accepted, Base, Block, Destination, DryRun, Receipts, Sink, SinkSpec, Summary, dry_run, presence,
+};
 pub use release::{Depth, Inspection, Release, ReleaseSpec, SwitchSpec, Switched};
 pub use source::{
     Demand, Estimate, Origin, OriginSpec, SavedListing, Tree, Unreadable, cached_bytes, estimate,

@@ -2,7 +2,9 @@
 use dwcp_abi::wire::ErrorCode;
 use dwcp_member::Input;
 use dwcp_member::ports::Query;
-use dwcp_member::swarm::{DeclaredPart, LocalPath, PartState, PartStatus, Role, Scan, Space, SwarmError};
+use dwcp_member::swarm::{
+    DeclaredPart, LocalPath, PartState, PartStatus, Presence, Role, Scan, Space, SwarmError,
+};
 use dwcp_orchestration::order::normalized;
 
 use super::{Build, Dataplane, Event, Part, World, digest};
@@ -126,13 +128,14 @@ fn query(world: &mut World, index: usize, query: Query) {
 fn answer(world: &mut World, index: usize, query: Query) {
     let node = &mut world.nodes[index];
     let completion = match query {
-        Query::Scan(_, _, reply) | Query::ScanRelease(_, _, reply) => reply.with(Ok(Scan {
+        Query::Scan(_, _, reply) | Query::ScanWhole(_, _, reply) => reply.with(Ok(Scan {
             bytes: TREE_BYTES,
             files: 1,
             is_directory: true,
             coded_thousandths: 1000,
             stamp: 0,
         })),
+        Query::FindFiles(.., reply) => reply.with(Ok(Presence { files: 1, lost: 0, is_vacant: false })),
         Query::Space(_, reply) => reply.with(Ok(Space {
             free_bytes: if node.is_full { 0 } else { DISK_BYTES },
             total_bytes: DISK_BYTES,

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use dwcp_member::Input;
 use dwcp_member::fleet::reports::summary;
 use dwcp_member::ports::Query;
-use dwcp_member::swarm::{DeclaredPart, OrderKey, Role, Scan, Space};
+use dwcp_member::swarm::{DeclaredPart, OrderKey, Presence, Role, Scan, Space};
 use dwcp_swarm::Member;
 pub(crate) use network::Connection;
 pub use network::Variation;
@@ -124,13 +124,14 @@ impl Dataplane for FluidDataplane {
                 let probe = Probe::new(index, member_named(&peer).into(), direction, duration, reply);
                 return self.0.borrow_mut().probes.push(probe);
             }
-            Query::Scan(source, _, reply) | Query::ScanRelease(source, _, reply) => reply.with(Ok(Scan {
+            Query::Scan(source, _, reply) | Query::ScanWhole(source, _, reply) => reply.with(Ok(Scan {
                 bytes: size_of_source(&source.path),
                 files: 1,
                 is_directory: true,
                 coded_thousandths: 1000,
                 stamp: 0,
             })),
+            Query::FindFiles(.., reply) => reply.with(Ok(Presence { files: 1, lost: 0, is_vacant: false })),
             Query::Space(_, reply) => reply.with(Ok(Space { free_bytes: u64::MAX, total_bytes: u64::MAX })),
             Query::Locate(path, _, reply) => {
                 reply.with(Ok(format!("/{}", String::from_utf8_lossy(&path.path))))

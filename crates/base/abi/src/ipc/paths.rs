@@ -58,6 +58,8 @@ records! {
         pub compresses: bool,
         /// 1 = Zstandard, 0 = LZ4.
         pub uses_zstd: bool,
+        /// 1 = each file is opened, to find those that cannot be read.
+        pub opens_files: bool,
         /// The job's options.
         pub options: TreeOptions,
         /// Its filter rules, as in [`crate::wire::filter_rules`].
@@ -74,6 +76,8 @@ records! {
         pub data_bytes: u64,
         /// The number of entries of all kinds.
         pub entries: u64,
+        /// The number of entries that cannot be read.
+        pub unreadable: u64,
         /// For each sampled place, its compressed size in thousandths as a `u16`.
         pub thousandths: &'a [u8],
     }

@@ -52,7 +52,9 @@ messages! {
         /// Asks for a [`Report::Bytes`] with the [`ReleaseReport`] of what is on the disk.
         Inspect(Inspect<'a>) = 37,
         /// As [`Command::Scan`], but it fails if a selected file or directory cannot be read.
-        ScanRelease(Scan<'a>) = 38,
+        ScanWhole(Scan<'a>) = 38,
+        /// Asks for a [`Report::Bytes`] with the [`Presence`] of a finished receiver's files.
+        FindFiles(FindFiles<'a>) = 39,
     }
 }
 
@@ -290,6 +292,26 @@ records! {
         pub options: TreeOptions,
         /// Filter rules.
         pub filters: &'a [u8],
+    }
+
+    /// A search for the files that an order has delivered to this node.
+    pub struct FindFiles<'a> {
+        /// The destination, with the order's options.
+        pub tree: Scan<'a>,
+        /// The order's key.
+        pub order: [u8; 16],
+        /// The ID of the latest order that has decided which of the files exist; 0 = all of them are expected.
+        pub settled_by: u64,
+    }
+
+    /// The result of a [`FindFiles`].
+    pub struct Presence {
+        /// The number of regular files that the destination should have.
+        pub files: u64,
+        /// How many of them it lacks.
+        pub lost: u64,
+        /// 1 = nothing has the tree's name, or the tree is the contents of a directory that is empty.
+        pub is_vacant: bool,
     }
 
     /// A range of the listing of a source, which a dry run compares with a destination.

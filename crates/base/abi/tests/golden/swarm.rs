@@ -139,7 +139,8 @@ fn swarm_messages() {
             filters: b"f",
             is_full: true,
         }),
-        ipc::Command::ScanRelease(tree),
+        ipc::Command::ScanWhole(tree),
+        ipc::Command::FindFiles(ipc::FindFiles { tree, order, settled_by: 5 }),
     ];
     let traffic =
         ipc::Traffic { sent_bytes: 1, received_bytes: 2, send_bytes_per_s: 3, receive_bytes_per_s: 4 };

@@ -10,9 +10,9 @@ use dwcp_orchestration::release::Found;
 use super::{Outbox, Output, PartTable, Reply};
 use crate::runtime::{Changes, Signal};
 use crate::swarm::{
-    DeclaredPart, FoundDamage, ListingPosition, LocalPath, OrderKey, PartOptions, PartStatus, ProbeDirection,
-    ProbeResult, Release, ReleaseReport, Scan, Space, StoredCopy, SwarmError, SwitchRequest, Trees,
-    VerifyResult, VerifyStep,
+    DeclaredPart, FoundDamage, ListingPosition, LocalPath, OrderKey, PartOptions, PartStatus, Presence,
+    ProbeDirection, ProbeResult, Release, ReleaseReport, Scan, Space, StoredCopy, SwarmError, SwitchRequest,
+    Trees, VerifyResult, VerifyStep,
 };
 
 /// This node's parts in orders.
@@ -42,7 +42,10 @@ queries! {
     /// Measures a source tree.
     Scan = scan(source: &LocalPath, options: &PartOptions) -> Scan;
     /// The same, but it fails if a selected entry cannot be read.
-    ScanRelease = scan_release(source: &LocalPath, options: &PartOptions) -> Scan;
+    ScanWhole = scan_whole(source: &LocalPath, options: &PartOptions) -> Scan;
+    /// Looks for the files that this node has received in an order. `settled_by` is the ID of the latest order that has
+    /// decided which of them exist, or 0.
+    FindFiles = find_files(destination: &LocalPath, options: &PartOptions, key: &OrderKey, settled_by: &u64) -> Presence;
     /// The size of the file system that holds a destination, which need not exist yet.
     Space = space(destination: &LocalPath) -> Space;
     /// The absolute path of a destination without symbolic links. It fails if the destination refuses the options.
@@ -111,16 +114,15 @@ impl Swarms {
         self.table.take_damage()
     }
 
-    /// Measures an order's source. A release and an order that needs a promise must arrive whole, so their scan fails if
-    /// a selected entry cannot be read.
+    /// Measures an order's source. If the order must arrive whole, the scan fails if a selected entry cannot be read.
     pub(crate) async fn scan_order(
         &self,
         order: &Order,
         source: &LocalPath,
         options: &PartOptions,
     ) -> Result<Scan, SwarmError> {
-        if order.is_atomic() || order.terms.deadline_ms.is_some() && !order.terms.best_effort {
-            self.scan_release(source, options).await
+        if order.must_arrive_whole() {
+            self.scan_whole(source, options).await
         } else {
             self.scan(source, options).await
         }

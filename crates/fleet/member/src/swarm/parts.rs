@@ -2,7 +2,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use dwcp_abi::ipc::swarm::{PARTS_MAX, PartState, Role, Totals};
+pub use dwcp_abi::ipc::swarm::{PARTS_MAX, PartState, Presence, Role, Totals};
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
 use dwcp_orchestration::order::{End, Outcome, ReportedCause};
 use dwcp_outcome::{Cause, CauseKind, Side, list, released};

@@ -54,6 +54,11 @@ pub enum DatasetTask {
 }
 
 impl Order {
+    /// Whether the order is refused if its source cannot read one of the entries.
+    pub fn must_arrive_whole(&self) -> bool {
+        self.is_atomic() || self.terms.needs_promise()
+    }
+
     /// The command that has created the order.
     pub fn purpose(&self) -> Purpose {
         let Kind::DataSet(_, task) = &self.kind else { return Purpose::Copy };

@@ -30,7 +30,7 @@ pub use participant::{Action, Observation, WAIT_MS_MAX, expired_receivers, next_
 pub use progress::{END_DOMAIN, Phase, Progress, SignedEnd};
 pub(crate) use record::is_digest;
 pub use record::{
-    Dataset, End, Intent, Invalid, Location, ORDERS, OnMiss, Options, Order, OrderId, Outcome,
+    Dataset, End, Intent, Invalid, Location, Loss, ORDERS, OnMiss, Options, Order, OrderId, Outcome,
     PARTICIPANTS_MAX, PARTS, PATH_BYTES_MAX, PartRecord, Priority, Purpose, Quoted, Role, Safeguards, Terms,
     part_key,
 };
@@ -38,7 +38,7 @@ pub use release::{Readiness, readiness};
 pub use release_plan::{AtomicCopy, ReleasePlan, Restored, Reverted, Rollback, Waves, Window};
 pub use report::{Difference, Omission, Report, ReportedCause, last_lines};
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};
-pub use sequence::{Claim, Clearance, Footprint, Stage, arriving_name, clearance};
+pub use sequence::{Claim, Clearance, Footprint, Stage, clearance};
 pub use standing::{Keep, Watched, replaced_by, replacement};
-pub use versions::{base_path, normalized, retryable_receivers};
+pub use versions::{base_path, normalized, retryable_receivers, settling_orders};
 pub use wave::Wave;

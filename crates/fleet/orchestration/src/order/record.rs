@@ -149,6 +149,13 @@ pub struct Terms {
     pub is_unwatched: bool,
 }
 
+impl Terms {
+    /// Whether the order is refused unless its deadline can be promised.
+    pub const fn needs_promise(&self) -> bool {
+        self.deadline_ms.is_some() && !self.best_effort
+    }
+}
+
 /// The part of a quote that is recorded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -440,21 +447,40 @@ impl Dataset {
     }
 }
 
+/// What a finished receiver of a standing order no longer has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loss {
+    /// The tree itself, with anything that other orders have written into it.
+    Tree,
+    /// One or more of the order's files.
+    Files,
+}
+
 impl End {
     /// Whether the whole tree is in place at the receiver.
     pub fn has_arrived(&self) -> bool {
         self.outcome == Outcome::Done || self.report.has_hook_failed
     }
 
-    /// Whether the part had finished, and its receiver has since found all of the data gone.
-    pub fn is_loss(&self) -> bool {
-        self.outcome == Outcome::Failed && self.error.as_ref().is_some_and(|error| error.starts_with(LOSS))
+    /// What the receiver has found missing since the part had finished.
+    pub fn loss(&self) -> Option<Loss> {
+        match self.error.as_deref() {
+            _ if self.outcome != Outcome::Failed => None,
+            Some(error) if error.starts_with(TREE_LOST) => Some(Loss::Tree),
+            Some(error) if error.starts_with(FILES_LOST) => Some(Loss::Files),
+            Some(_) | None => None,
+        }
     }
 
-    /// This end of a part in the order `id`, after such a loss. Its cause is only text, which every version shows.
+    /// This end of a part in the order `id`, after a loss. Its cause is only text, which every version shows.
     #[must_use]
-    pub fn lost(self, id: OrderId) -> Self {
-        let error = format!("{LOSS}; mount its disk, or run `dwcp orders retry {id}` to send the data again");
+    pub fn lost(self, id: OrderId, loss: Loss) -> Self {
+        let error = match loss {
+            Loss::Tree => {
+                format!("{TREE_LOST}; mount its disk, or run `dwcp orders retry {id}` to send the data again")
+            }
+            Loss::Files => format!("{FILES_LOST}; run `dwcp orders retry {id}` to send them again"),
+        };
         Self { outcome: Outcome::Failed, error: Some(error), ..self }.with_kind("not_found")
     }
 
@@ -521,7 +547,8 @@ pub(crate) fn is_digest(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-const LOSS: &str = "its data is gone";
+const TREE_LOST: &str = "its data is gone";
+const FILES_LOST: &str = "it has lost files";
 const NAME_BYTES_MAX: usize = 255;
 const ERROR_BYTES_MAX: usize = 400;
 /// The maximum length of an order's options in JSON. Every member stores them.

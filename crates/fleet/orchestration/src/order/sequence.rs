@@ -106,7 +106,7 @@ impl Footprint {
 }
 
 /// The only name that an order creates in its destination, if the order itself tells it.
-pub fn arriving_name<'a>(order: &'a Order, author: &str) -> Option<&'a str> {
+pub(super) fn arriving_name<'a>(order: &'a Order, author: &str) -> Option<&'a str> {
     // An export arrives as its contents. Any absolute path may be an export, except at the author's own node.
     let is_absolute = order.from.path().is_some_and(|path| path.starts_with('/'));
     if is_absolute && order.sources != [author] { None } else { order.source_name() }

@@ -1,6 +1,6 @@
 //! Relates an order to other orders: which tree is its previous version, and which receivers a retry may overwrite.
 use super::ledger::{Ledger, Ledgers};
-use super::record::{End, Order, Outcome, Purpose};
+use super::record::{End, Loss, Order, Outcome, Purpose};
 use super::sequence::{Footprint, names_directory};
 
 impl Order {
@@ -88,9 +88,15 @@ pub fn retryable_receivers(ledger: &Ledger, known: &Ledgers) -> Vec<String> {
         let is_superseded = |later: &&Ledger| {
             // The data of a retry whose hook has failed is not newer than that of another retry.
             let has_failed = later.ends.get(*name).is_some_and(|end| end.outcome != Outcome::Done);
-            // What a later order has written before a loss is gone too.
-            let loss = ledger.ends.get(*name).filter(|end| end.is_loss());
-            let is_lost = loss.zip(later.ends.get(*name)).is_some_and(|(loss, end)| end.at_ms < loss.at_ms);
+            let is_lost = ledger.ends.get(*name).zip(later.ends.get(*name)).is_some_and(|(own, end)| {
+                match own.loss() {
+                    // What a later order has written before the loss of the tree is gone too.
+                    Some(Loss::Tree) => end.at_ms < own.at_ms,
+                    // The files from another source may still be there, but those of an earlier retry are not newer.
+                    Some(Loss::Files) => end.at_ms < own.at_ms && later.order.from == ledger.order.from,
+                    None => false,
+                }
+            });
             has_or_gets(later, name) && !is_lost && !(has_failed && later.order.from == ledger.order.from)
         };
         // Such a receiver only needs to run its hook again.
@@ -100,6 +106,18 @@ pub fn retryable_receivers(ledger: &Ledger, known: &Ledgers) -> Vec<String> {
             && !overlapping.iter().any(is_superseded)
     };
     ledger.order.receivers.iter().filter(is_retryable).cloned().collect()
+}
+
+/// The later orders that decide which files of a standing order the receiver `name` should have: those that may delete
+/// there, and those that send the same source again. They may not have ended yet.
+pub fn settling_orders<'a>(standing: &Ledger, name: &str, known: &'a Ledgers) -> Vec<&'a Ledger> {
+    let own = footprint(standing);
+    let settles = |later: &&Ledger| {
+        let deletes = later.order.merge().delete || later.order.is_atomic();
+        let is_repeat = later.order.from == standing.order.from && later.order.into == standing.order.into;
+        has_or_gets(later, name) && (is_repeat || deletes && footprint(later).overlaps(&own))
+    };
+    known.range(standing.id + 1..).map(|(_, later)| &**later).filter(settles).collect()
 }
 
 /// The paths that an order may change, as it spells them.

@@ -8,6 +8,7 @@ mod ledger;
 mod old_files;
 mod opening;
 mod other_names;
+mod presence;
 mod quick_check;
 mod receipt;
 mod state;
@@ -27,6 +28,7 @@ use dwcp_sys::payload_counters::copy_payload;
 pub use accept::{Accepted, Block};
 pub use dry_run::{DryRun, dry_run};
 pub use old_files::Base;
+pub use presence::presence;
 pub use receipt::Receipts;
 pub use state::Summary;
 

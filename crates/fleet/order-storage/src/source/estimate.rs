@@ -30,7 +30,7 @@ pub struct Estimate {
     pub files: u64,
     /// The number of files, directories, links and special files.
     pub entries: u64,
-    /// The number of entries that cannot be read. Small files are not tried.
+    /// The number of entries that cannot be read. Small files count only if the scan has opened them.
     pub unreadable: u64,
     /// A source is a directory.
     pub is_directory: bool,
@@ -80,16 +80,22 @@ pub fn estimate(
     Ok((found, saved))
 }
 
-/// Walks `trees`, and compresses at most 16 MiB of them with `codec`. Without a codec, it reads no file.
+/// Walks `trees`, and compresses at most 16 MiB of them with `codec`. Without a codec, it reads no file. With
+/// `opens_files`, it also finds the small files that cannot be read.
 ///
 /// # Errors
 /// A source cannot be read, or `is_stopped` returned true during the walk.
 pub fn estimate_all(
     trees: &[Tree],
     codec: Option<Choice>,
+    opens_files: bool,
     is_stopped: impl Fn() -> bool,
 ) -> Result<Estimate, Error> {
-    walk(trees, codec, is_stopped, |tree| Scan::new(tree, None).map(Scan::deferring_opens), |_| ())
+    let start_scan = |tree: &Tree| {
+        let scan = Scan::new(tree, None)?;
+        Ok(if opens_files { scan } else { scan.deferring_opens() })
+    };
+    walk(trees, codec, is_stopped, start_scan, |_| ())
 }
 
 fn walk(

@@ -7,6 +7,7 @@ mod manifests;
 mod object_stores;
 mod pacing;
 mod pools;
+mod presence;
 mod providers;
 mod receipts;
 mod releases;

@@ -4,7 +4,7 @@ use crate::estimate_all;
 
 fn ratio_after(world: &World, paths: &[&str], done: f64) -> f64 {
     let trees: Vec<Tree> = paths.iter().map(|path| world.tree(path)).collect();
-    estimate_all(&trees, Some(Choice::LZ4), || false).unwrap().sample.ratio_after(done, None).expected
+    estimate_all(&trees, Some(Choice::LZ4), false, || false).unwrap().sample.ratio_after(done, None).expected
 }
 
 #[test]

@@ -206,8 +206,7 @@ impl Offer {
     async fn check_source(&mut self, fleet: &Rc<Fleet>, order: &Order, terms: &Terms) {
         let Some(deadline_ms) = terms.deadline_ms else { return };
         // The scan at the submission of such an order has opened every file.
-        let is_checked = order.is_atomic() || order.terms.deadline_ms.is_some() && !order.terms.best_effort;
-        if is_checked || !self.is_promised() {
+        if order.must_arrive_whole() || !self.is_promised() {
             return;
         }
         let fault =

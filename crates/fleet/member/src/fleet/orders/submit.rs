@@ -284,7 +284,7 @@ fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
     // An ordinary order waits for a receiver that is down or full. A new copy in a pool can go elsewhere instead, and a
     // deadline cannot be promised without the space.
     let is_placed = order.into == Location::Pool;
-    let needs_space = is_placed || (order.terms.deadline_ms.is_some() && !order.terms.best_effort);
+    let needs_space = is_placed || order.terms.needs_promise();
     let mut full = Vec::new();
     for (name, answer) in order.receivers.iter().zip(receivers) {
         match answer {

@@ -6,13 +6,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dwcp_abi::wire::ErrorCode;
-use dwcp_orchestration::order::{End, Kind, Ledger, OrderId, Outcome, Role, arriving_name};
+use dwcp_orchestration::order::{End, Kind, Ledger, Loss, OrderId, Outcome, Role, settling_orders};
 
 use super::checks::pause_after;
 use crate::fleet::{Fleet, orders};
 use crate::runtime::Task;
-use crate::swarm::{LocalPath, PartOptions};
+use crate::swarm::Presence;
 
 /// Each order has its own task, so that one stalled file system delays no other check.
 pub(super) async fn run(fleet: &Rc<Fleet>) {
@@ -34,7 +33,8 @@ fn delivered(fleet: &Fleet, id: OrderId) -> Option<(Arc<Ledger>, End)> {
     let book = fleet.orders.book();
     let ledger =
         book.ledgers.get(&id).filter(|it| matches!(it.order.kind, Kind::Standing(..)) && it.is_in_force())?;
-    let end = ledger.ends.get(&book.name).filter(|end| end.outcome == Outcome::Done || end.is_loss())?;
+    let end =
+        ledger.ends.get(&book.name).filter(|end| end.outcome == Outcome::Done || end.loss().is_some())?;
     let is_due = book.is_caught_up
         && ledger.order.entries > end.report.omitted
         && ledger.role(&book.name) == Some(Role::Receiver);
@@ -49,47 +49,72 @@ async fn monitor(fleet: Rc<Fleet>, id: OrderId) {
             continue;
         };
         let started = fleet.now().instant;
-        let was_refilled = is_refilled(&fleet, &ledger);
-        let Some(size) = measure(&fleet, &ledger).await else {
-            // After a start, the dataplane may not be running yet. A lasting error must not cause a scan each second.
-            let is_starting = fleet.now().uptime < STARTING_MAX;
-            fleet
-                .runtime
-                .sleep(if is_starting { super::TICK } else { pause_after(fleet.elapsed(started)) })
-                .await;
-            continue;
+        let settled = settled_by(&fleet, &ledger);
+        let found = match settled {
+            Some(settled) => find_files(&fleet, &ledger, settled).await,
+            None => None,
         };
-        // An application may remove some files, so only the loss of all counts. Another order may then fill the same
-        // directory, so a file alone does not show that the data is back.
-        let is_back = size.files > 0 && (size.bytes >= end.bytes || was_refilled);
-        if size.files == 0 && !end.is_loss() {
-            report(&fleet, &ledger, end.lost(id));
-        } else if is_back && end.is_loss() {
-            let mut done = End { outcome: Outcome::Done, error: end.report.describe_omissions(), ..end };
-            done.report.cause = None;
-            report(&fleet, &ledger, done);
+        // An order that has begun during the search may have removed files.
+        if let Some(found) = found
+            && settled_by(&fleet, &ledger) == settled
+        {
+            let loss = match found {
+                Presence { lost: 0, .. } => None,
+                Presence { is_vacant: true, .. } => Some(Loss::Tree),
+                Presence { .. } => Some(Loss::Files),
+            };
+            if loss != end.loss() {
+                let Presence { files, lost, .. } = found;
+                tracing::info!(
+                    component = "fleet",
+                    order = id,
+                    files,
+                    lost,
+                    "checked a standing order's files"
+                );
+                report(&fleet, &ledger, after(end, id, loss));
+            }
         }
-        let is_retried = || !was_refilled && is_refilled(&fleet, &ledger);
-        let _is_early = fleet
-            .runtime
-            .timeout(pause_after(fleet.elapsed(started)), fleet.orders.watch().until(is_retried))
-            .await;
+        // After a start, the dataplane may not be running yet. A lasting error must not cause a search each second.
+        let is_starting = found.is_none() && fleet.now().uptime < STARTING_MAX;
+        let pause = if is_starting { super::TICK } else { pause_after(fleet.elapsed(started)) };
+        let has_changed = || settled_by(&fleet, &ledger) != settled;
+        let _is_early = fleet.runtime.timeout(pause, fleet.orders.watch().until(has_changed)).await;
     }
 }
 
-/// Whether the data is lost, and a later order has delivered the same source to the same place since.
-fn is_refilled(fleet: &Fleet, standing: &Ledger) -> bool {
-    let Some((_, loss)) = delivered(fleet, standing.id).filter(|(_, end)| end.is_loss()) else {
-        return false;
-    };
+/// The ID of the latest order that has decided which of the files this node should have, or 0 if it should have all.
+/// Returns `None` while such an order is running here.
+fn settled_by(fleet: &Fleet, standing: &Ledger) -> Option<OrderId> {
     let book = fleet.orders.book();
-    book.ledgers.range(standing.id + 1..).any(|(_, later)| {
-        let is_done = later
-            .ends
-            .get(&book.name)
-            .is_some_and(|end| end.outcome == Outcome::Done && end.at_ms >= loss.at_ms);
-        is_done && later.order.from == standing.order.from && later.order.into == standing.order.into
-    })
+    // Options of rsync, such as `--existing`, can make the receiver itself skip files.
+    let mut latest = if standing.order.options.sync.is_empty() { 0 } else { standing.id };
+    for later in settling_orders(standing, &book.name, &book.ledgers) {
+        match later.ends.get(&book.name) {
+            Some(end) if end.outcome == Outcome::Done => latest = later.id,
+            None if !later.state().is_final() => return None,
+            // A failed retry must not hide the loss that it was meant to repair.
+            Some(_) | None => {}
+        }
+    }
+    Some(latest)
+}
+
+async fn find_files(fleet: &Fleet, ledger: &Ledger, settled_by: OrderId) -> Option<Presence> {
+    let mesh = fleet.host.mesh();
+    let author = mesh.member_named(&ledger.author)?;
+    let access = orders::access(fleet, author, Some(ledger.id), &ledger.order, Role::Receiver).ok()?;
+    fleet.swarms.find_files(&access.data, &access.options, &ledger.swarm_key(), &settled_by).await.ok()
+}
+
+/// The end of a finished part that has this loss, or none.
+fn after(end: End, id: OrderId, loss: Option<Loss>) -> End {
+    if let Some(loss) = loss {
+        return end.lost(id, loss);
+    }
+    let mut done = End { outcome: Outcome::Done, error: end.report.describe_omissions(), ..end };
+    done.report.cause = None;
+    done
 }
 
 fn report(fleet: &Fleet, ledger: &Ledger, end: End) {
@@ -97,45 +122,6 @@ fn report(fleet: &Fleet, ledger: &Ledger, end: End) {
     orders::audit_end(fleet, ledger, &end);
     fleet.orders.book_mut().own.ends.insert(ledger.id, end);
     fleet.orders.notify();
-}
-
-#[derive(Default)]
-struct Size {
-    files: u64,
-    bytes: u64,
-}
-
-/// What the order's destination has, if that can be told now.
-async fn measure(fleet: &Fleet, ledger: &Ledger) -> Option<Size> {
-    let mesh = fleet.host.mesh();
-    let author = mesh.member_named(&ledger.author)?;
-    let destination =
-        orders::access(fleet, author, Some(ledger.id), &ledger.order, Role::Receiver).ok()?.data;
-    let Some(name) = ledger.order.source_name() else {
-        return scan(fleet, &destination).await.map(|(size, _)| size);
-    };
-    let mut path = destination.path.clone();
-    if !path.is_empty() && !path.ends_with(b"/") {
-        path.push(b'/');
-    }
-    path.extend(name.bytes());
-    let (named, _) = scan(fleet, &LocalPath { path, ..destination.clone() }).await?;
-    if named.files > 0 {
-        return Some(named);
-    }
-    // A single file takes the destination's own name unless that is a directory, and an export arrives as its contents.
-    let (own, is_directory) = scan(fleet, &destination).await?;
-    let may_be_export = arriving_name(&ledger.order, &ledger.author).is_none();
-    Some(if is_directory && !may_be_export { named } else { own })
-}
-
-/// The size of an entry, which is zero if it does not exist, and whether it is a directory.
-async fn scan(fleet: &Fleet, path: &LocalPath) -> Option<(Size, bool)> {
-    match fleet.swarms.scan(path, &PartOptions::default()).await {
-        Ok(scan) => Some((Size { files: scan.files, bytes: scan.bytes }, scan.is_directory)),
-        Err(error) if error.code == ErrorCode::NotFound => Some((Size::default(), false)),
-        Err(_) => None,
-    }
 }
 
 const STARTING_MAX: Duration = Duration::from_secs(20);
