@@ -114,8 +114,12 @@ fn no_deadline_is_promised_for_a_source_with_an_unreadable_entry() {
     assert_eq!(paris.json("orders")["orders"], json!([]));
     paris.ok(&quote);
 
-    // These orders may run, but get no promise.
+    // A transfer gets no promise either.
     set_mode("letters/invoice", 0o000);
+    let sent = paris.run(&format!("send --by 10h --dry-run {} lyon:data/", source.display()));
+    assert!(sent.stdout.contains("1 of its entries cannot be read"), "{sent:?}");
+
+    // These orders may run, but get no promise.
     let unpromised = paris.run(&format!("{quote} --best-effort --json"));
     let unpromised: OrderQuote = serde_json::from_str(&unpromised.stdout).unwrap();
     assert_eq!(unpromised.verdict, Some(QuoteVerdict::Unknown), "{unpromised:?}");

@@ -261,3 +261,37 @@ fn a_receiver_whose_data_is_gone_is_reported_and_a_retry_fills_it() {
         wait_for_part(paris, 1, "lyon", "done");
     }
 }
+
+/// A receiver does not know under which name an absolute path of another node arrives, so only the manifest can tell.
+#[test]
+fn a_single_lost_file_is_reported_and_a_retry_restores_it() {
+    let fleet = Fleet::form(2);
+    let [paris, lyon] = &fleet[..] else { unreachable!() };
+    let tree = paris.export("builds", "--members all").join("v1");
+    let data = lyon.export("data", "--access write --members all");
+    write_tree(&tree, 200_000, 1);
+    fs::write(data.join("other"), "other").unwrap();
+    lyon.ok(&format!("replicate paris:{} --to lyon --into data/ --keep", tree.display()));
+    wait_for_record(lyon, 1, "lyon");
+    let lose = |path: &str| {
+        lyon.stop().unwrap();
+        fs::rename(data.join(path), data.join("moved")).unwrap();
+        lyon.restart();
+        wait_for_part(lyon, 1, "lyon", "failed");
+        lyon.ok("orders show 1")
+    };
+    let retry = || {
+        lyon.until("the retry is accepted", || lyon.try_ok("orders retry 1"));
+        assert_same(&tree, &data.join("v1"));
+        wait_for_part(lyon, 1, "lyon", "done");
+    };
+    // The retry sends the present files of the source, and the order then expects only those.
+    fs::remove_file(tree.join("small/1/1")).unwrap();
+    assert!(lose("v1/small/1/1").contains("it has lost files; run `dwcp orders retry 1`"));
+    retry();
+    assert!(lose("v1/large").contains("it has lost files"));
+    retry();
+    fs::remove_file(data.join("moved")).unwrap();
+    assert!(lose("v1").contains("its data is gone"));
+    retry();
+}
