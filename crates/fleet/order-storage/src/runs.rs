@@ -13,9 +13,10 @@ pub(crate) fn window_of(reader: &TreeReader, top: &[u8]) -> Window {
     Window::of(status.map_or(0, |status| status.st_dev))
 }
 
-/// The number of files in a run. On slow storage, overlapping the files matters more than sharing their directory.
+/// The number of files in a run. Opening a directory costs as much as ten small files, because the reader checks its
+/// ancestors. On slow storage, overlapping the files matters more than that.
 pub(crate) fn run_length(window: &Window) -> usize {
-    if window.is_slow() { 4 } else { 32 }
+    if window.is_slow() { 4 } else { 128 }
 }
 
 /// Calls `read` for all items, and returns the results in their order.

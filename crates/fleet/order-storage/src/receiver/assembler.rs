@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use dwcp_abi::disk::PieceMark;
 use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
@@ -36,14 +36,21 @@ pub(super) struct Shared {
     pub(super) ledger: Mutex<Ledger>,
     pub(super) old: OldFiles,
     pub(super) targets: Targets,
+    /// Set when the first segment is examined.
+    pub(super) is_new_tree: OnceLock<bool>,
+}
+
+impl Shared {
+    /// Whether nothing had the tree's name when the order began, so that no file can be kept.
+    pub(super) fn is_new_tree(&self) -> bool {
+        self.is_new_tree.get() == Some(&true)
+    }
 }
 
 /// Writes pieces. One thread uses it at a time.
 #[derive(Debug)]
 pub(super) struct Assembler {
     pub(super) tree: TreeWriter,
-    /// Nothing had the tree's name when the order began, so no small file can be kept.
-    pub(super) is_new_tree: bool,
     /// The examiner has passed the pieces below this number. The ledger follows once those that it found are placed.
     pub(super) examined: u32,
     /// Set if the author may not read the destination.
@@ -92,14 +99,7 @@ pub(super) struct WholeFile<'a> {
 
 impl Assembler {
     pub(super) fn new(tree: TreeWriter, receipt: Option<ReceiptLog>) -> Self {
-        Self {
-            tree,
-            is_new_tree: false,
-            examined: 0,
-            receipt,
-            failed: Bitmap::default(),
-            staged: VecDeque::new(),
-        }
+        Self { tree, examined: 0, receipt, failed: Bitmap::default(), staged: VecDeque::new() }
     }
 
     /// Places the pieces that are not held yet. Their files are written concurrently.
@@ -265,7 +265,7 @@ impl Assembler {
         pieces: &[Placement<'_>],
     ) -> Result<(), Error> {
         let mut unchecked: Vec<_> =
-            files.iter_mut().filter(|file| !self.is_new_tree && file.is_there.is_none()).collect();
+            files.iter_mut().filter(|file| !shared.is_new_tree() && file.is_there.is_none()).collect();
         runs::map(&shared.window, &shared.reader, &mut unchecked, |reader, file| {
             file.is_there = Some(is_unchanged(&shared.old, reader, &file.entry, &file.content));
         });
@@ -273,11 +273,14 @@ impl Assembler {
             files.iter().filter(|file| file.is_there == Some(true)).map(|file| file.entry).collect();
         let mut kept = self.tree.keep_files(&present)?.into_iter();
         files.retain(|file| file.is_there != Some(true) || kept.next() != Some(true));
-        // On slow storage, examining the files of all pieces concurrently matters more than avoiding a copy.
+        // Files that are staged together share their directory and the wake-ups of threads, but those outside the first
+        // block must be copied. That pays for tiny files, and for all files on slow storage.
         let is_slow = shared.window.is_slow();
-        for run in
-            files.chunk_by(|one, next| is_slow || one.block.map(Arc::as_ptr) == next.block.map(Arc::as_ptr))
-        {
+        let belong_together = |one: &WholeFile<'_>, next: &WholeFile<'_>| {
+            let is_tiny = one.content.len().max(next.content.len()) <= COPIED_BYTES_MAX;
+            is_slow || is_tiny || one.block.map(Arc::as_ptr) == next.block.map(Arc::as_ptr)
+        };
+        for run in files.chunk_by(belong_together) {
             self.tree.add_files(
                 &run.iter().map(|file| (file.entry, &*file.content)).collect::<Vec<_>>(),
                 run[0].block,
@@ -420,6 +423,7 @@ fn is_unchanged(old: &OldFiles, reader: &mut TreeReader, entry: &Entry<'_>, cont
 
 /// Pieces are served from memory until their files have their names.
 const STAGED_BYTES_MAX: usize = 24 << 20;
+const COPIED_BYTES_MAX: usize = 4 << 10;
 const WITHDRAWALS_MAX: usize = 16_384;
 /// The pieces of a file up to this size are joined in memory if they arrive together.
 const JOINED_BYTES_MAX: u64 = 512 << 10;

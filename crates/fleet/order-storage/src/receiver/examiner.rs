@@ -98,11 +98,8 @@ impl Examiner {
     }
 
     fn begin(&self, shared: &Shared, assembler: &mut Assembler, segment: &Segment) -> Result<(), Error> {
-        if self.segment == 1 {
-            assembler.is_new_tree = is_new_tree(shared, segment);
-            if assembler.is_new_tree {
-                check_space(shared)?;
-            }
+        if self.segment == 1 && *shared.is_new_tree.get_or_init(|| is_new_tree(shared, segment)) {
+            check_space(shared)?;
         }
         let (empty_files, others): (Vec<_>, Vec<_>) = segment
             .entries()

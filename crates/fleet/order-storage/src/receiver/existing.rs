@@ -8,6 +8,7 @@ use dwcp_abi::wire::Entry;
 use dwcp_abi::wire::manifest::{OLD_FILE_SHIFT, PieceContent};
 use dwcp_compression::{Baseline, BaselineError, ContentId};
 use dwcp_fstree::{Operation, TreeReader};
+use dwcp_sys::fs::read_full;
 
 use super::assembler::Shared;
 use super::quick_check::has_size;
@@ -40,6 +41,9 @@ impl<'a> Existing<'a> {
 
     /// Opens the file that has an entry's final name.
     pub(super) fn open_final(&self, entry: &Entry<'_>) -> Option<OwnedFd> {
+        if self.shared.is_new_tree() {
+            return None;
+        }
         let mut reader = self.reader.borrow_mut();
         if self.is_placed {
             return reader.open(entry.name, entry.header.flags).ok();
@@ -135,10 +139,9 @@ impl<'a> Existing<'a> {
     /// Reads as much of `out` as the old file has. The decoder also reads the gaps between nearby copies, and these may
     /// belong to files that are new, so a missing file is not an error.
     fn read_old(&self, extent: &Extent<'_>, offset: u64, out: &mut [u8]) {
-        let Some(file) = self.open_previous(extent).map(File::from) else { return };
-        let mut done = 0;
-        while let Ok(count @ 1..) = file.read_at(&mut out[done..], offset.saturating_add(done as u64)) {
-            done += count;
+        if let Some(file) = self.open_previous(extent) {
+            // The caller verifies the piece that it builds.
+            let _count = read_full(&file, out, offset);
         }
     }
 }

@@ -18,7 +18,7 @@ mod twins;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 
 use crossbeam_channel::RecvError;
 use dwcp_abi::wire::{EntryKind, ErrorCode, SyncFlag, TreeOptions};
@@ -199,6 +199,7 @@ impl Sink {
                 ledger: Mutex::default(),
                 old,
                 targets: Targets::default(),
+                is_new_tree: OnceLock::new(),
             },
             spool: DeltaSpool::open(&directory)?,
             work: Mutex::new(Work { examiner: Examiner::new(), assembler, summary, failure: None }),

@@ -1,9 +1,10 @@
 //! Collects the entries that a walk visits, so that the threads of their file system's window can work on them.
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
-use dwcp_fstree::{Operation, Window};
-use nix::sys::stat::{FileStat, fstat};
+use dwcp_fstree::{FileSystem, Operation, Window};
+use nix::sys::stat::FileStat;
 
 use super::layout::Position;
 use super::walk::Visited;
@@ -12,6 +13,8 @@ use crate::runs::run_length;
 /// Visited entries, in the order of their walk.
 pub(super) struct Batch {
     window: Window,
+    /// While the file system stays known, its files need no statfs(2).
+    _system: Arc<FileSystem>,
     /// One descriptor for each run of entries that have the same directory.
     parents: Vec<OwnedFd>,
     entries: Vec<Collected>,
@@ -26,8 +29,9 @@ struct Collected {
 }
 
 impl Batch {
-    pub(super) fn new(tree: &Position) -> io::Result<Self> {
-        Ok(Self { window: Window::of(fstat(&tree.parent)?.st_dev), parents: Vec::new(), entries: Vec::new() })
+    pub(super) fn new(tree: &Position) -> Self {
+        let system = FileSystem::of(&tree.parent);
+        Self { window: Window::of(system.device), _system: system, parents: Vec::new(), entries: Vec::new() }
     }
 
     pub(super) fn push(&mut self, visited: &Visited<'_>) -> io::Result<()> {

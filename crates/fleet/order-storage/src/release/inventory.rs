@@ -53,7 +53,7 @@ pub(super) fn write(
         content: blake3::Hasher::new_derive_key("dwcp release digest"),
         metadata: blake3::Hasher::new(),
     };
-    let mut batch = Batch::new(tree)?;
+    let mut batch = Batch::new(tree);
     walk(tree, &mut |visited| {
         if !select(visited)? {
             return Ok(false);

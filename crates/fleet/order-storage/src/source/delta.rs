@@ -43,7 +43,7 @@ pub(super) enum Shared {
 
 impl Version<'_> {
     /// The record for the next order's history.
-    pub(super) fn record(&self, signer: Signer) -> Record {
+    pub(super) fn record(&self, signature: Vec<u8>) -> Record {
         let slot = HistorySlot {
             key: [0; 16],
             content: self.content.0,
@@ -52,7 +52,7 @@ impl Version<'_> {
             signature_at: 0,
             signature_bytes: 0,
         };
-        Record { name: self.name.to_vec(), slot, signature: signer.finish() }
+        Record { name: self.name.to_vec(), slot, signature }
     }
 }
 
@@ -78,14 +78,23 @@ impl Shared {
 }
 
 impl Versions {
-    /// Compares a packed file with its previous version.
-    pub(super) fn compare_packed(&self, version: &Version<'_>, bytes: &[u8]) -> Option<Shared> {
-        let previous = self.previous.as_ref()?;
-        let slot = previous.find(version.name)?;
+    /// Compares a packed file with its previous version, and returns its record for the next one.
+    pub(super) fn compare_packed(&self, version: &Version<'_>, bytes: &[u8]) -> (Option<Shared>, Record) {
+        let sign = || {
+            let mut signer = Signer::new(bytes.len() as u64);
+            signer.push(bytes);
+            signer.finish()
+        };
+        let Some((previous, slot)) = self.previous.as_ref().zip(self.previous_of(version.name)) else {
+            return (None, version.record(sign()));
+        };
+        let signature = previous.signature(&slot);
         if slot.content == version.content.0 {
-            return Some(Shared::Everything);
+            // Reading a signature is cheaper than computing it.
+            return (Some(Shared::Everything), version.record(signature.unwrap_or_else(sign)));
         }
-        Some(Shared::Ranges(find_copies(bytes, &previous.signature(&slot)?, slot.length)))
+        let shared = signature.map(|signature| Shared::Ranges(find_copies(bytes, &signature, slot.length)));
+        (shared, version.record(sign()))
     }
 
     /// Prepares the previous version of a file that has its own pieces. A file with the same size and mtime is not

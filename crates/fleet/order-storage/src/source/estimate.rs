@@ -131,6 +131,7 @@ fn walk(
         scan.ctime_sum().hash(&mut stamp);
     }
     found.stamp = stamp.finish();
+    places.limit_opens(found.files);
     found.sample = codec.map(|codec| places.compress(trees, codec)).unwrap_or_default();
     let ratio = found.sample.ratio_after(0.0, None).high;
     found.coded_bytes = ((found.data_bytes as f64 * ratio) as u64).min(found.data_bytes);
@@ -202,14 +203,25 @@ impl Places {
             let offset = ((self.next() - self.bytes) * u128::from(size) / data) as u64;
             self.chosen.push(Place { tree, ranges: vec![range(offset)], is_open: is_small });
             if self.chosen.len() == PLACES_MAX {
-                let pairs = self.chosen.chunks(2).enumerate();
-                let kept =
-                    pairs.map(|(index, pair)| pair[usize::from(self.random(index) >> 63 == 1)].clone());
-                self.chosen = kept.map(|place| Place { is_open: false, ..place }).collect();
-                self.doublings += 1;
+                self.double_strata();
             }
         }
         self.bytes += data;
+    }
+
+    fn double_strata(&mut self) {
+        let pairs = self.chosen.chunks(2).enumerate();
+        let kept = pairs.filter_map(|(index, pair)| pair.get(usize::from(self.random(index) >> 63 == 1)));
+        self.chosen = kept.map(|place| Place { is_open: false, ..place.clone() }).collect();
+        self.doublings += 1;
+    }
+
+    /// Makes the sample coarser if it would open a large share of the source's files, which would delay the job.
+    fn limit_opens(&mut self, files: u64) {
+        let opens_max = (files / OPENED_SHARE).max(OPENS_ALWAYS_ALLOWED);
+        while self.chosen.iter().map(|place| place.ranges.len() as u64).sum::<u64>() > opens_max {
+            self.double_strata();
+        }
     }
 
     /// The position of the next place in the stream. The first strata are read in full.
@@ -290,8 +302,11 @@ impl Place {
 }
 
 const PLACE_BYTES: u64 = 64 << 10;
-/// A large source gets between half this many and this many places.
+/// A source with large files gets between half this many and this many places.
 const PLACES_MAX: usize = 256;
 const FILES_MAX: usize = 16;
+const OPENED_SHARE: u64 = 32;
+/// These are enough for 32 places or more.
+const OPENS_ALWAYS_ALLOWED: u64 = 64 * FILES_MAX as u64;
 const PASSES: usize = 8;
 const READING_TIME_MAX: Duration = Duration::from_secs(3);

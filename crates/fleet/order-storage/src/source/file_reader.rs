@@ -2,7 +2,7 @@
 use std::sync::Arc;
 
 use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_ONLY_ENTRY};
-use dwcp_baselines::orders::{Record, Signer};
+use dwcp_baselines::orders::Record;
 use dwcp_compression::{ContentId, content_id};
 use dwcp_fstree::{Escaped, FileStamp, SmallRead, TreeReader, Window, read_if_small, refusal};
 use nix::errno::Errno;
@@ -82,12 +82,9 @@ impl FileReader {
     fn hash_small(&self, listed: Listed, bytes: Vec<u8>, stamp: FileStamp) -> Opened {
         let content = content_id(&bytes);
         let version = Version { name: &listed.name, stamp, content };
-        let shared = self.versions.as_ref().and_then(|versions| versions.compare_packed(&version, &bytes));
-        let record = self.versions.is_some().then(|| {
-            let mut signer = Signer::new(listed.header.size);
-            signer.push(&bytes);
-            version.record(signer)
-        });
+        let (shared, record) =
+            self.versions.as_ref().map(|versions| versions.compare_packed(&version, &bytes)).unzip();
+        let shared = shared.flatten();
         Opened::Small(Box::new(SmallFile { listed, bytes, content, shared, record }))
     }
 

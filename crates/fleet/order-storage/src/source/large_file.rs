@@ -173,7 +173,7 @@ impl LargeFile {
             if content.is_some() {
                 versions.pending.push(&version, self.is_update);
             }
-            self.record = Some(version.record(signer));
+            self.record = Some(version.record(signer.finish()));
         }
         Some(())
     }
