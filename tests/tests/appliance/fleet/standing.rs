@@ -289,7 +289,7 @@ fn a_single_lost_file_is_reported_and_a_retry_restores_it() {
     fs::remove_file(tree.join("small/1/1")).unwrap();
     assert!(lose("v1/small/1/1").contains("it has lost files; run `dwcp orders retry 1`"));
     retry();
-    assert!(lose("v1/large").contains("it has lost files"));
+    assert!(lose("v1/link").contains("it has lost files"));
     retry();
     fs::remove_file(data.join("moved")).unwrap();
     assert!(lose("v1").contains("its data is gone"));

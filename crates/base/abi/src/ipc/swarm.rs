@@ -306,7 +306,7 @@ records! {
 
     /// The result of a [`FindFiles`].
     pub struct Presence {
-        /// The number of regular files that the destination should have.
+        /// The number of regular files and symbolic links that the destination should have.
         pub files: u64,
         /// How many of them it lacks.
         pub lost: u64,

@@ -479,7 +479,9 @@ impl End {
             Loss::Tree => {
                 format!("{TREE_LOST}; mount its disk, or run `dwcp orders retry {id}` to send the data again")
             }
-            Loss::Files => format!("{FILES_LOST}; run `dwcp orders retry {id}` to send them again"),
+            Loss::Files => {
+                format!("{FILES_LOST}; run `dwcp orders retry {id}` to send the source's present files")
+            }
         };
         Self { outcome: Outcome::Failed, error: Some(error), ..self }.with_kind("not_found")
     }

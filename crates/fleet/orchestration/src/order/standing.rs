@@ -88,6 +88,11 @@ impl Ledger {
         self.is_in_force() || !self.state().is_final()
     }
 
+    /// Whether a receiver has lost files since its part had finished.
+    pub fn has_loss_at(&self, name: &str) -> bool {
+        self.ends.get(name).is_some_and(|end| end.loss().is_some())
+    }
+
     /// Whether the participants keep their parts for the members that are selected later.
     pub fn keeps_parts(&self) -> bool {
         self.is_in_force() && self.active_sources().next().is_some()
@@ -206,7 +211,9 @@ pub(super) fn next_action(
         }
         (Role::Source, None) => Some(observation.result.clone().map_or(serve, Action::from)),
         (Role::Receiver, denial) if ledger.ends.contains_key(name) => {
-            let has_data = observation.is_running && ledger.has_arrived_at(name);
+            // After a loss, the part's manifest is still needed to tell when the files are back.
+            let has_data =
+                observation.is_running && (ledger.has_arrived_at(name) || ledger.has_loss_at(name));
             Some(if has_data && denial.is_none() { Action::Forward } else { Action::Stop })
         }
         // A new member usually gets its exports only after it has joined.

@@ -58,7 +58,7 @@ pub fn presence(
     Ok(Presence { files: files.saturating_sub(unexpected.len() as u64), lost: lost as u64, is_vacant })
 }
 
-/// Numbers the regular files of the manifest. Returns their count, and the numbers of those that do not exist.
+/// Numbers the regular files and symbolic links of the manifest. Returns their count, and the numbers of those that do not exist.
 fn find_absent(manifest: &Manifest, reader: &mut TreeReader) -> Result<(u64, Vec<u64>), Error> {
     let mut files = 0;
     let mut absent = Vec::new();
@@ -66,7 +66,8 @@ fn find_absent(manifest: &Manifest, reader: &mut TreeReader) -> Result<(u64, Vec
     for number in 1..manifest.tail().segments {
         let segment = manifest.segment(number)?;
         for entry in segment.entries() {
-            let is_file = matches!(entry.header.kind, EntryKind::Object | EntryKind::HardLink);
+            let is_file =
+                matches!(entry.header.kind, EntryKind::Object | EntryKind::HardLink | EntryKind::Symlink);
             // A large file is listed again in each segment that has pieces of it.
             if !is_file || entry.name == previous_name {
                 continue;

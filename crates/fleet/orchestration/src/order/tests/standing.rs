@@ -71,6 +71,15 @@ fn participants_keep_their_parts_and_a_new_one_waits_for_the_right() {
 }
 
 #[test]
+fn a_receiver_keeps_its_part_after_a_loss_but_serves_nobody() {
+    let mut ledger = done_at_lima().first();
+    ledger.ends.insert("lima".into(), End::done(5).lost(1, crate::order::Loss::Files));
+    let running = Observation { is_running: true, ..Observation::default() };
+    assert_eq!(next_action(&ledger, "lima", &running), Action::Forward);
+    assert!(ledger.swarm().all(|name| name != "lima"));
+}
+
+#[test]
 fn only_a_watched_order_outlives_a_failure_of_its_source() {
     let mut ledger = done_at_lima().first();
     ledger.add_end("paris", end(Outcome::Failed));

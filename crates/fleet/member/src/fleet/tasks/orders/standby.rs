@@ -48,7 +48,8 @@ impl Standby {
         if ledger.done_receivers().next().is_none() || has_pulling_receiver(fleet, ledger) {
             self.needed_at = Some(fleet.now().instant);
         }
-        let is_needed = self.needed_at.is_some_and(|at| fleet.elapsed(at) < LINGER);
+        let is_needed =
+            !ledger.has_loss_at(name) && self.needed_at.is_some_and(|at| fleet.elapsed(at) < LINGER);
         // Without a result, the dataplane may have restarted. As a receiver, it would write again if it had lost its state.
         self.is_holder |= !is_source && (!is_needed || observation.result.is_none());
         let role = if self.is_holder { swarm::Role::Holder } else { part.role };
