@@ -108,8 +108,7 @@ impl WireBytes {
         let payload_left = total.saturating_sub(counts.bytes_done) as f64;
         let has_evidence = counts.bytes_moved >= OBSERVED_BYTES_MIN;
         let observed = has_evidence.then(|| counts.bytes_wire as f64 / counts.bytes_moved as f64);
-        // The job's own scan knows better, because its options may skip an entry that the walk could not read.
-        let unreadable = if is_scanned { 0 } else { source.map_or(0, |source| source.unreadable) };
+        let unreadable = source.map_or(0, |source| source.unreadable);
         // If the job sends other files than the walk found, the places of the sample do not match its data.
         let source = source.filter(|source| source.bytes.abs_diff(total) <= total / MISMATCH_DIVISOR);
         let ratio = source.map_or(WireRatio::unsampled(observed), |source| {
