@@ -43,6 +43,7 @@
 //! }
 //! ```
 mod access;
+mod applied;
 mod backup;
 mod baselines;
 mod breaker;
@@ -94,6 +95,7 @@ pub use access::{
     AuditEntry, AuditList, AuditQuery, KeyCreated, KeyList, KeyRequest, KeyStats, Role, TokenIssued,
     TokenKey, TokenKeyList, TokenRequest,
 };
+pub use applied::{Applied, UNCHANGED_HEADER};
 pub use backup::{BackupCheck, PausedWork};
 pub use baselines::{BaselineList, BaselineObject, BaselineQuery};
 pub use breaker::{BreakerReset, BreakerResetQuery, BreakerStats, CircuitBreakers, PeerBreaker};

@@ -46,7 +46,7 @@ pub use streams::{StreamOrigin, Streaming};
 
 use crate::paths::percent_encode;
 use crate::{
-    CompressionStats, ConfigDocument, Document, Health, PeerList, Ready, Stats, Status, Transfer,
+    Applied, CompressionStats, ConfigDocument, Document, Health, PeerList, Ready, Stats, Status, Transfer,
     TransferChange, TransferId, TransferList, TransferQuery, TransferRequest, TransferState, paths,
 };
 use connection::Reply;
@@ -80,6 +80,8 @@ pub struct Client {
     timeout: Duration,
     accepts_partial_roster: bool,
     has_partial_roster: Arc<AtomicBool>,
+    /// Whether the last response had [`crate::UNCHANGED_HEADER`].
+    is_unchanged: Arc<AtomicBool>,
     /// Set if reads are repeated.
     return_timeout: Option<Duration>,
 }
@@ -97,6 +99,7 @@ impl Client {
             timeout,
             accepts_partial_roster: false,
             has_partial_roster: Arc::default(),
+            is_unchanged: Arc::default(),
             return_timeout: None,
         }
     }
@@ -124,6 +127,21 @@ impl Client {
     #[must_use]
     pub fn has_partial_roster(&self) -> bool {
         self.has_partial_roster.load(Ordering::Relaxed)
+    }
+
+    /// Makes one request, and tells whether it has changed anything. A request counts as a change unless its response has
+    /// [`crate::UNCHANGED_HEADER`].
+    ///
+    /// # Errors
+    /// That of `request`.
+    pub async fn apply<T, E>(
+        &self,
+        request: impl AsyncFnOnce(&Self) -> Result<T, E>,
+    ) -> Result<Applied<T>, E> {
+        // The clones of a client share its flags, and may make other requests meanwhile.
+        let client = Self { is_unchanged: Arc::default(), ..self.clone() };
+        let document = request(&client).await?;
+        Ok(Applied { document, changed: !client.is_unchanged.load(Ordering::Relaxed) })
     }
 
     /// The endpoint that requests go to.
@@ -414,6 +432,8 @@ impl Client {
             let response = connection::open_within(self, key, method, path, body).await?;
             let is_partial = response.headers().contains_key(crate::PARTIAL_ROSTER_HEADER);
             self.has_partial_roster.fetch_or(is_partial, Ordering::Relaxed);
+            let is_unchanged = response.headers().contains_key(crate::UNCHANGED_HEADER);
+            self.is_unchanged.store(is_unchanged, Ordering::Relaxed);
             Reply::read(response).await
         };
         self.within(work).await
