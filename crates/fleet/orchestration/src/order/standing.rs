@@ -3,6 +3,7 @@
 //! Its receivers are the members that its selector matches at present, so its state returns to running when another
 //! member is selected. The source and the finished receivers keep their parts, and serve the same manifest to it.
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
@@ -102,6 +103,32 @@ impl Ledger {
     /// because other orders may change its files before it is selected again.
     pub fn excludes(&self, name: &str) -> bool {
         self.keeps_parts() && self.role(name).is_none()
+    }
+
+    /// Whether this order in force does what `order` asks for, provided that the source has not changed.
+    pub fn fulfils(&self, order: &Order) -> bool {
+        let is_same = self.order.is_same_request(order)
+            && self.order.window() == order.window()
+            && self.terms.intent == Intent::Run
+            && self.terms.priority == order.terms.priority
+            && self.terms.deadline_ms == order.terms.deadline_ms;
+        // An operator who repeats an order that has failed somewhere wants those receivers to try again.
+        let is_healthy = |end: &End| end.outcome == Outcome::Done && end.report.difference.is_none();
+        is_same && self.keeps_parts() && self.ends.values().all(is_healthy)
+    }
+
+    /// Whether one of the later orders may have changed the files of this one at a receiver.
+    pub fn may_be_overwritten(&self, ledgers: &Ledgers) -> bool {
+        let Some(own) = self.order.arrival_path() else { return false };
+        let overlaps = |other: String| {
+            let (own, other) = (Path::new(&own), Path::new(&other));
+            // Only a receiver knows which export contains an absolute path.
+            own.is_absolute() != other.is_absolute() || own.starts_with(other) || other.starts_with(own)
+        };
+        let shares_receiver =
+            |later: &Ledger| later.order.receivers.iter().any(|name| self.role(name) == Some(Role::Receiver));
+        let mut later = ledgers.values().filter(|it| it.id > self.id);
+        later.any(|it| it.order.arrival_path().is_some_and(overlaps) && shares_receiver(it))
     }
 
     /// The receivers that have the whole tree.

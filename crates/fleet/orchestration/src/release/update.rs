@@ -4,7 +4,7 @@ use super::catalog::{Catalog, Group, Origin};
 use super::machine::Event;
 use super::record::Record;
 use super::selector::{canonical, lists_names};
-use crate::order::{Change, Intent, Ledger, Order, OrderId, Outcome, Terms, Wave};
+use crate::order::{Change, Intent, Ledger, Order, OrderId, Terms, Wave};
 
 /// One atomic write.
 #[derive(Debug, Clone)]
@@ -80,24 +80,26 @@ impl Catalog {
     /// The order of the author's candidate, if `order` asks for the same again and its source has the same stamp. A new
     /// candidate would start with the first wave, and so send the sites of the later ones back to the stable release.
     pub fn repeated_candidate(&self, author: &str, order: &Order, stamp: u64) -> Option<OrderId> {
+        let (group, ledger) = self.repeated(author, order)?;
+        let candidate = group.record.candidate.as_ref()?;
+        (candidate.stamp == Some(stamp) && candidate.halt.is_none()).then_some(ledger.id)
+    }
+
+    /// The order of the author's stable release, if there is no candidate and `order` asks for the same again. The record
+    /// has no stamp for a stable release, so the caller must check that the source is unchanged.
+    pub fn repeated_stable(&self, author: &str, order: &Order) -> Option<&Ledger> {
+        let (group, ledger) = self.repeated(author, order)?;
+        group.record.candidate.is_none().then_some(ledger)
+    }
+
+    /// The author's desired release at the destination of `order`, if it fulfils that order.
+    fn repeated(&self, author: &str, order: &Order) -> Option<(&Group, &Ledger)> {
         let path = order.arrival_path()?;
         let group = self.group(author, &Record::new(path.clone(), order.selector()?))?;
-        let candidate = group.record.candidate.as_ref().filter(|it| it.stamp == Some(stamp))?;
-        let ledger = self.carrier(group, &candidate.release).filter(|it| it.keeps_parts())?;
-        // An operator who repeats a release that has failed somewhere wants those sites to try again.
-        let is_healthy = candidate.halt.is_none()
-            && ledger
-                .ends
-                .values()
-                .all(|end| end.outcome == Outcome::Done && end.report.difference.is_none());
-        let is_same = ledger.order.is_same_request(order)
-            && ledger.order.window() == order.window()
-            && ledger.terms.intent == Intent::Run
-            && ledger.terms.priority == order.terms.priority
-            && ledger.terms.deadline_ms == order.terms.deadline_ms;
+        let ledger = self.carrier(group, group.record.desired()?)?;
         // Only a new order takes sites back from a later release of another selector.
         let is_latest = self.orders_at(&path, ledger.id).next().is_none();
-        (is_healthy && is_same && is_latest).then_some(ledger.id)
+        (is_latest && ledger.fulfils(order)).then_some((group, ledger))
     }
 
     /// The record of a group after the author's housekeeping. `is_member` tells whether a name is in the roster.

@@ -13,6 +13,7 @@ mod hook;
 mod options;
 mod progress;
 mod records;
+mod repetition;
 mod request;
 mod restored;
 mod retry;
@@ -36,6 +37,7 @@ pub(crate) use hook::{IN_PLACE, hook, run_hook, run_revert_hook};
 pub(crate) use options::{rate_limit, recorded_merge, recorded_options, store_options};
 pub(crate) use progress::{progress, publish_progress, retract_progress, with_unrecorded_ends};
 pub(crate) use records::{Members, has_quorum, refresh, selected, writable_member};
+pub(crate) use repetition::{has_same_source, remember_stamp};
 pub(crate) use request::{
     local_clock, on_miss, parse_deadline, parse_selector, parse_switch_time, priority, resolve,
     resolve_parties,

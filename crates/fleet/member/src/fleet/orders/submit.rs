@@ -12,8 +12,8 @@ use super::error::OrderError;
 use super::options::{check_deadline, part_options};
 use super::records::{refresh, writable_member};
 use super::routes::check_routes;
-use super::standing;
 use super::support::check_understood;
+use super::{repetition, standing};
 use crate::fleet::Fleet;
 use crate::fleet::deadlines::{self, Admission};
 use crate::ports::LocalMember;
@@ -32,11 +32,12 @@ pub(crate) struct Prepared {
 pub struct Submitted {
     /// Its ID.
     pub id: OrderId,
-    /// Whether an earlier submission has created it: one with the same key, or that of an equal candidate.
+    /// Whether an earlier submission has created it: one with the same key, or that of an equal order in force.
     pub is_replay: bool,
 }
 
-/// Records an order that is not atomic. `key` is an idempotency key. When this returns, the book has the order's ledger.
+/// Records an order that is not atomic, unless it only repeats a standing order. `key` is an idempotency key. When this
+/// returns, the book has the order's ledger.
 pub(crate) async fn submit(
     fleet: &Rc<Fleet>,
     order: Order,
@@ -45,8 +46,14 @@ pub(crate) async fn submit(
     if let Some(submitted) = begin_submission(fleet, &order, key).await? {
         return Ok(submitted);
     }
-    let order = standing::with_stamp(fleet, prepare(fleet, order).await?.order).await?;
-    record(fleet, key, &order, |_, _| Ok(())).await
+    let Prepared { order, stamp, .. } = prepare(fleet, order).await?;
+    let order = standing::with_stamp(fleet, order).await?;
+    if let Some(id) = repetition::repeated(fleet, &order, stamp) {
+        return Ok(Submitted { id, is_replay: true });
+    }
+    let submitted = record(fleet, key, &order, |_, _| Ok(())).await?;
+    repetition::remember_stamp(fleet, submitted, &order, stamp).await;
+    Ok(submitted)
 }
 
 /// Checks that this node can submit an order now. Returns the order that an earlier request with this key has created.

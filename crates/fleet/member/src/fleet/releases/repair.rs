@@ -95,6 +95,14 @@ pub(super) async fn verify_planned(fleet: &Rc<Fleet>, plan: &Plan<'_>) -> Result
     Ok(())
 }
 
+/// Has the sites that have finished an order read the files whose status has changed. Returns when this node knows their results.
+pub(super) async fn verify_quickly(fleet: &Rc<Fleet>, local: &Rc<LocalMember>, ledger: &Ledger) {
+    let request = Request { is_quick: true, ..Request::new(ledger.id, RepairAction::Verify) };
+    let requests = ledger.done_receivers().map(|site| (site.to_owned(), request)).collect();
+    // A site that does not answer is judged by its last report.
+    ask_all(fleet, local, &requests).await;
+}
+
 fn calls_of(plan: &Plan<'_>) -> BTreeMap<String, Request> {
     let call = |operation: &Operation<'_>| match *operation {
         Operation::Repair(site, order) => Some((site.to_owned(), Request::new(order, RepairAction::Repair))),

@@ -5,6 +5,7 @@ use dwcp_cluster::RecordWrite;
 use dwcp_orchestration::order::{Order, OrderId};
 use dwcp_orchestration::release::Release;
 
+use super::repair::verify_quickly;
 use super::store::{Guard, Snapshot, changed_meanwhile};
 use super::words::{command, shell_word};
 use crate::fleet::Fleet;
@@ -19,7 +20,7 @@ struct Provenance<'a> {
     stamp: Option<u64>,
 }
 
-/// Records an atomic order, unless it only repeats an earlier request with this idempotency key, or this node's candidate.
+/// Records an atomic order, unless it only repeats an earlier request with this idempotency key, or this node's desired release.
 pub(crate) async fn submit(
     fleet: &Rc<Fleet>,
     order: Order,
@@ -31,16 +32,36 @@ pub(crate) async fn submit(
     }
     let Prepared { order, stamp, .. } = prepare(fleet, order).await?;
     let order = orders::with_stamp(fleet, order).await?;
-    if let Some(stamp) = stamp {
-        orders::refresh(fleet, &*fleet.cluster.member()?);
-        let snapshot = Snapshot::current(fleet);
-        if let Some(id) = snapshot.catalog.repeated_candidate(&snapshot.name, &order, stamp) {
-            return Ok(Submitted { id, is_replay: true });
-        }
+    if let Some(stamp) = stamp
+        && let Some(id) = repeated(fleet, &order, stamp).await?
+    {
+        return Ok(Submitted { id, is_replay: true });
     }
     let provenance = Provenance { operator, stamp };
-    orders::record(fleet, key, &order, |local, write| add_record(fleet, local, &order, &provenance, write))
-        .await
+    let accompany =
+        |local: &LocalMember, write: &mut RecordWrite| add_record(fleet, local, &order, &provenance, write);
+    let submitted = orders::record(fleet, key, &order, accompany).await?;
+    orders::remember_stamp(fleet, submitted, &order, stamp).await;
+    Ok(submitted)
+}
+
+/// The candidate or the stable release that already does what `order` asks for. Its source has this stamp.
+async fn repeated(fleet: &Rc<Fleet>, order: &Order, stamp: u64) -> Result<Option<OrderId>, OrderError> {
+    let local = fleet.cluster.member()?;
+    orders::refresh(fleet, &local);
+    let Snapshot { catalog, name, .. } = Snapshot::current(fleet);
+    if let Some(id) = catalog.repeated_candidate(&name, order, stamp) {
+        return Ok(Some(id));
+    }
+    let Some(stable) = catalog.repeated_stable(&name, order) else { return Ok(None) };
+    if !orders::has_same_source(fleet, stable, order, Some(stamp)) {
+        return Ok(None);
+    }
+    // A repetition undoes local edits, including those that a site's periodic check has not found yet.
+    verify_quickly(fleet, &local, stable).await;
+    orders::refresh(fleet, &local);
+    let checked = Snapshot::current(fleet).catalog.repeated_stable(&name, order).map(|ledger| ledger.id);
+    Ok(checked.filter(|id| *id == stable.id))
 }
 
 /// Records a rollback or a revert. Asking its sites takes time, so `guard` runs afterwards.

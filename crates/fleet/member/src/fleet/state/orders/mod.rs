@@ -253,6 +253,7 @@ impl Book {
         self.note_deleted_ends(&ledgers);
         self.completions.retain(|id, _| ledgers.get(id).is_some_and(|ledger| !ledger.state().is_final()));
         self.rollback_errors.retain(|id, _| ledgers.contains_key(id));
+        self.own.stamps.retain(|id, _| ledgers.get(id).is_some_and(|ledger| ledger.is_in_force()));
         let name = &self.name;
         let own_ledger = |id: &OrderId| ledgers.get(id).filter(|ledger| !ledger.excludes(name));
         self.own.ends.retain(|id, end| own_ledger(id).is_some_and(|it| it.ends.get(name) != Some(end)));

@@ -38,6 +38,9 @@ pub(crate) struct Own {
     /// The private texts about its latest parts that have any.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) details: BTreeMap<OrderId, Details>,
+    /// The stamp that the source had at the submission of each of its orders in force, unless that source is watched.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) stamps: BTreeMap<OrderId, u64>,
 }
 
 /// Everything that a site needs to finish or undo a switch alone.
