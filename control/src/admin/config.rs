@@ -9,14 +9,16 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use dwcp_api::{
-    ConfigChange, ConfigChangeQuery, ConfigCheck, ConfigDocument, ConfigQuery, ConfigSection, ConfigText,
-    Mode, ModeDocument, Problem, paths,
+    Applied, ConfigChange, ConfigChangeQuery, ConfigCheck, ConfigDocument, ConfigQuery, ConfigSection,
+    ConfigText, Mode, ModeDocument, Problem, paths,
 };
 use dwcp_config::{Changes, Diagnostic, Privacy};
 use serde_json::Value;
 
 use super::status::mode_in_use;
-use crate::http::{ApiError, Audience, AuthMethod, Caller, audit, invalid_config, json, read_json};
+use crate::http::{
+    ApiError, Audience, AuthMethod, Caller, applied_json, audit, invalid_config, json, read_json,
+};
 use crate::node::Node;
 use crate::settings::Persist;
 
@@ -135,7 +137,7 @@ pub(crate) async fn patch(
     let persist = if query.dry_run { Persist::No } else { Persist::Yes };
     let change = set(node, &caller, changes, expected, persist).await?;
     if persist == Persist::Yes {
-        for KeyText { key, from, to } in change.changes.iter().map(KeyText::from) {
+        for KeyText { key, from, to } in change.document.changes.iter().map(KeyText::from) {
             tracing::info!(component = "audit", key, from, to, "configuration set");
         }
     }
@@ -150,7 +152,7 @@ pub(crate) async fn set(
     changes: Changes,
     expected_hash: Option<String>,
     persist: Persist,
-) -> Result<ConfigChange, ApiError> {
+) -> Result<Applied<ConfigChange>, ApiError> {
     let has_entries = changes.keys().any(|key| dwcp_config::entry_of(key).is_some());
     if has_entries {
         require_local(caller)?;
@@ -169,7 +171,7 @@ pub(crate) async fn set(
         if has_entries {
             crate::grants::change(edit, &changes, persist)
         } else {
-            Ok(edit.set(&changes, persist)?)
+            Ok(applied(edit.set(&changes, persist)?))
         }
     })
     .await?
@@ -185,10 +187,15 @@ pub(crate) fn require_local(caller: &Caller) -> Result<(), ApiError> {
     )
 }
 
+fn applied(change: ConfigChange) -> Applied<ConfigChange> {
+    Applied { changed: !change.changes.is_empty(), document: change }
+}
+
 /// Builds the response and attaches the changes for the audit log.
-fn respond(change: &ConfigChange) -> Response {
+fn respond(applied: &Applied<ConfigChange>) -> Response {
+    let change = &applied.document;
     let prefix = if change.dry_run { "dry run: " } else { "" };
-    audit::changed(json(StatusCode::OK, change), format!("{prefix}{}", audit::keys(&change.changes)))
+    audit::changed(applied_json(StatusCode::OK, applied), format!("{prefix}{}", audit::keys(&change.changes)))
 }
 
 struct KeyText<'a> {
@@ -263,7 +270,7 @@ pub(crate) async fn reload(
         crate::http::run_blocking(
             move || if query.dry_run { node.config.reload_dry_run() } else { node.reload() },
         );
-    Ok(respond(&change.await?.map_err(|diagnostics| invalid_config(&diagnostics))?))
+    Ok(respond(&applied(change.await?.map_err(|diagnostics| invalid_config(&diagnostics))?)))
 }
 
 /// Returns the network mode.
@@ -286,7 +293,7 @@ pub(crate) async fn set_mode(
     let ModeDocument { mode, .. } = read_json(&headers, body, "a mode").await?;
     let name = Mode::name(mode).to_owned();
     let changes = Changes::from([("mode".to_owned(), Some(name))]);
-    let detail = audit::keys(&set(node, &caller, changes, None, Persist::Yes).await?.changes);
+    let detail = audit::keys(&set(node, &caller, changes, None, Persist::Yes).await?.document.changes);
     let document = ModeDocument { schema: ModeDocument::SCHEMA, mode };
     Ok(audit::changed(json(StatusCode::OK, &document), detail))
 }

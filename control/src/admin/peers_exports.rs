@@ -12,7 +12,7 @@ use dwcp_config::Changes;
 use serde_json::{Map, Value};
 
 use crate::fleet::Fleet;
-use crate::http::{ApiError, AuthMethod, Caller, audit, json, read_json};
+use crate::http::{ApiError, AuthMethod, Caller, applied_json, audit, read_json};
 use crate::node::Node;
 use crate::settings::Persist;
 
@@ -105,7 +105,8 @@ async fn change(
     entry: Option<String>,
 ) -> Result<Response, ApiError> {
     let changes = Changes::from([(key, entry.clone())]);
-    let change = super::config::set(node, caller, changes, None, Persist::Yes).await?;
+    let applied = super::config::set(node, caller, changes, None, Persist::Yes).await?;
+    let change = &applied.document;
     // The entry and the warnings together record what was made accessible, and to whom.
     let detail = format!(
         "{} {} {}",
@@ -113,5 +114,5 @@ async fn change(
         entry.unwrap_or_default(),
         change.warnings.join("; ")
     );
-    Ok(audit::changed(json(StatusCode::OK, &change), detail.trim()))
+    Ok(audit::changed(applied_json(StatusCode::OK, &applied), detail.trim()))
 }

@@ -15,7 +15,7 @@ use dwcp_api::{
 };
 use dwcp_config::{Config, Tunnel};
 
-use crate::http::{ApiError, changed, json, not_stored, read_json};
+use crate::http::{ApiError, changed, json, not_stored, read_json, unchanged};
 use crate::node::Node;
 use crate::tunnels::{ADDED_MAX, AddedTunnel};
 
@@ -74,7 +74,8 @@ pub(crate) async fn add(
     }
     let document = TunnelResponse { schema: TunnelResponse::SCHEMA, tunnel: stats };
     if !is_new {
-        return Ok(json(StatusCode::OK, &document));
+        let response = json(StatusCode::OK, &document);
+        return Ok(if has_new_identity { response } else { unchanged(response) });
     }
     tracing::info!(component = "tunnels", %tunnel, "tunnel added");
     Ok(changed(json(StatusCode::CREATED, &document), tunnel.to_string()))

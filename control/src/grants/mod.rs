@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dwcp_api::{ConfigChange, Timestamp};
+use dwcp_api::{Applied, ConfigChange, Timestamp};
 use dwcp_cluster::LocalMember;
 use dwcp_config::{Changes, entry_of};
 
@@ -31,7 +31,7 @@ pub(crate) fn change(
     edit: ConfigEdit<'_>,
     requested: &Changes,
     persist: Persist,
-) -> Result<ConfigChange, ApiError> {
+) -> Result<Applied<ConfigChange>, ApiError> {
     let before = Configuration::read(&edit);
     let completed = entries::complete(&before, requested)?;
     let after = before.with_settings(edit.preview(&completed.changes)?);
@@ -49,7 +49,7 @@ pub(crate) fn change(
     let mut change = edit.set(&completed.changes, persist)?;
     change.warnings.extend(notes);
     if persist == Persist::No || (peers.is_empty() && exports.is_empty()) {
-        return Ok(change);
+        return Ok(Applied { changed: !change.changes.is_empty(), document: change });
     }
     let cancelled = cancel_invitations(&edit, |ledger, now| {
         let mut cancelled = Vec::new();
@@ -75,7 +75,7 @@ pub(crate) fn change(
     for name in exports {
         check_export_closed(&before, &after, name)?;
     }
-    Ok(change)
+    Ok(Applied { changed: !change.changes.is_empty() || !cancelled.is_empty(), document: change })
 }
 
 /// Completes the removal of a member from the cluster, and cancels its invitations to become a peer of this node.

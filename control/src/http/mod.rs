@@ -6,6 +6,7 @@ pub(crate) mod events;
 mod json_limits;
 pub(crate) mod listeners;
 mod problem;
+mod unchanged;
 mod waits;
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ pub(crate) use body::{idempotency_key, json, read_body, read_json, read_json_up_
 pub(crate) use caller::{Audience, AuthMethod, Caller};
 pub(crate) use json_limits::ListLimit;
 pub(crate) use problem::{ApiError, RateLimited, invalid_config, not_stored, refuse};
+pub(crate) use unchanged::{applied_json, unchanged};
 pub(crate) use waits::{mark_waiting, noting_waits};
 
 /// What the server may use to accept, authenticate and count requests. `keyring` is locked while its file is written.

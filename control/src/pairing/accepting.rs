@@ -2,7 +2,7 @@
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use dwcp_api::{Pairing, PairingRequest, Problem};
+use dwcp_api::{Applied, Pairing, PairingRequest, Problem};
 use dwcp_cluster::pairing::{Grant, PairingError, PeerInvitation};
 use dwcp_config::Identity;
 
@@ -13,7 +13,10 @@ use crate::http::{ApiError, run_blocking};
 use crate::node::node_id;
 use crate::settings::Persist;
 
-pub(super) async fn accept(handle: Arc<PairingHandle>, request: PairingRequest) -> Result<Pairing, ApiError> {
+pub(super) async fn accept(
+    handle: Arc<PairingHandle>,
+    request: PairingRequest,
+) -> Result<Applied<Pairing>, ApiError> {
     let mut invitation: PeerInvitation = request.token.0.parse().map_err(ApiError::invalid)?;
     if let Some(address) = request.address {
         let port = invitation.addresses.first().and_then(|first| first.rsplit_once(':')?.1.parse().ok());
@@ -25,7 +28,8 @@ pub(super) async fn accept(handle: Arc<PairingHandle>, request: PairingRequest) 
             "the inviter's address must be HOST or HOST:PORT; pass it with --address",
         ));
     }
-    let (inviter, wanted) = (invitation.fingerprint, request.peer.unwrap_or_else(|| invitation.name.clone()));
+    let inviter = invitation.fingerprint;
+    let wanted = request.peer.clone().unwrap_or_else(|| invitation.name.clone());
     let checking = Arc::clone(&handle);
     let first_address = invitation.addresses.first().cloned().unwrap_or_default();
     // Everything that can fail on this node is checked first, so that the invitation is not used up in vain.
@@ -49,12 +53,15 @@ pub(super) async fn accept(handle: Arc<PairingHandle>, request: PairingRequest) 
     .await??;
     let own_name = short_name(&node_id(&handle.node.settings().config));
     let (address, grant) = present(invitation, &known, &own, &own_name).await?;
-    let is_listed = known.addresses.contains(&address);
     // If the inviter is not listed at this address, it has moved or an earlier attempt has missed the response.
-    if grant.is_repeat && is_listed {
-        let detail =
-            format!("this node has already accepted the invitation, and can use {peer}:{}/", grant.export);
-        return Err(ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Already accepted", detail));
+    let is_paired = grant.is_repeat && known.addresses.contains(&address);
+    if is_paired && let Some(other) = request.peer.filter(|name| *name != peer) {
+        let detail = format!(
+            "this node is already paired with the inviter, but calls it `{peer}` instead of `{}`; to rename it, first run \
+             `dwcp peers remove {peer}`",
+            other.escape_debug()
+        );
+        return Err(ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Already paired", detail));
     }
     let pairing = Pairing {
         schema: Pairing::SCHEMA,
@@ -65,11 +72,14 @@ pub(super) async fn accept(handle: Arc<PairingHandle>, request: PairingRequest) 
         access: grant.access,
         known_as: grant.peer,
     };
+    if is_paired {
+        return Ok(Applied::unchanged(pairing));
+    }
     run_blocking(move || {
         configure(&handle.node.edit_config(), Persist::Yes, |it| {
             it.add_inviter(&inviter, &it.name_for(&inviter, &pairing.peer)?, &pairing.address)
         })?;
-        Ok(pairing)
+        Ok(Applied::changed(pairing))
     })
     .await?
 }

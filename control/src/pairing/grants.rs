@@ -77,6 +77,14 @@ impl Configuration {
         Ok(changes)
     }
 
+    /// The name of the node `fingerprint`, if it already has everything that `terms` grant.
+    pub(super) fn holder_of(&self, terms: &Terms, fingerprint: &[u8; 32]) -> Option<&str> {
+        let name = &self.peer(fingerprint)?.name;
+        let has_name = terms.peer.as_ref().is_none_or(|promised| promised == name);
+        let has_export = self.grant(terms, fingerprint, name).is_ok_and(|changes| changes.is_empty());
+        (has_name && has_export).then_some(name.as_str())
+    }
+
     /// Takes from a peer each of these exports that names it, unless a file defines that export. One of `invited` is removed
     /// if no node may use it any more, unless it has settings that the operator has added.
     pub(super) fn revoke(&self, exports: &[&str], invited: &[&str], peer: &Peer) -> Result<Changes, String> {

@@ -119,7 +119,12 @@ impl PairingHandle {
         // ssh host with that name.
         let wanted = terms.peer.clone().unwrap_or_else(|| format!("{}-{id}", short_name(&acceptance.name)));
         let fingerprint = acceptance.fingerprint;
-        let peer = Configuration::read(&edit).name_for(&fingerprint, &wanted);
+        let configuration = Configuration::read(&edit);
+        // The node gains nothing, so the invitation stays open.
+        if let Some(peer) = configuration.holder_of(&terms, &fingerprint) {
+            return Ok(grant(peer.to_owned(), true));
+        }
+        let peer = configuration.name_for(&fingerprint, &wanted);
         let peer = peer.map_err(|error| match &terms.peer {
             Some(name) => {
                 format!("the invitation is for `{name}`, and the inviter knows another node by that name")

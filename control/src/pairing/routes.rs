@@ -14,7 +14,7 @@ use dwcp_api::{
 use super::PairingHandle;
 use crate::admin::config::require_local;
 use crate::grants::Configuration;
-use crate::http::{ApiError, Caller, changed, json, mark_waiting, read_json, run_blocking};
+use crate::http::{ApiError, Caller, applied_json, changed, json, mark_waiting, read_json, run_blocking};
 
 /// Lists what each peer and member may reach on this node, and the open invitations.
 #[utoipa::path(get, path = paths::ACCESS, tag = "configuration", operation_id = "list_access",
@@ -85,7 +85,8 @@ pub(crate) async fn accept(
     require_local(&caller)?;
     mark_waiting();
     let request: PairingRequest = read_json(&headers, body, "an invitation").await?;
-    let pairing = super::accepting::accept(handle, request).await?;
+    let applied = super::accepting::accept(handle, request).await?;
+    let pairing = &applied.document;
     let detail = format!("{} ({}) at {}", pairing.peer, pairing.identity, pairing.address);
-    Ok(changed(json(StatusCode::CREATED, &pairing), detail))
+    Ok(changed(applied_json(StatusCode::CREATED, &applied), detail))
 }

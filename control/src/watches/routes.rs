@@ -12,7 +12,7 @@ use dwcp_api::{Problem, RuleFile, SafeguardedRequest, SyncFlag, Watch, WatchList
 use dwcp_outcome::CauseKind;
 use tokio::sync::MappedMutexGuard;
 
-use crate::http::{ApiError, Caller, changed, json, not_stored};
+use crate::http::{ApiError, Caller, changed, json, not_stored, unchanged};
 use crate::store::StoredWatch;
 use crate::transfers::routes::jobs::{check_send, read_request};
 use crate::watches::key_file::{read_rule_files, write_rule_files};
@@ -54,6 +54,7 @@ pub(crate) async fn create(
     let pins = pin(&handle, &request).await?;
     let warning = drop_unreadable(&handle, &request, &mut rule_files).await;
     let mut table = table(&handle).await?;
+    let count_before = table.len();
     let earlier = earlier_watch(&handle, &mut table, &request).await?;
     // The receiver has pinned the destination under its first spelling.
     earlier.iter().for_each(|earlier| request.destination.clone_from(&earlier.request.destination));
@@ -66,7 +67,9 @@ pub(crate) async fn create(
                 && read_rule_files(&state, earlier.id).is_ok_and(|known| known == rule_files) =>
         {
             warning.iter().for_each(|warning| earlier.note_error(warning));
-            return Ok(json(StatusCode::OK, &describe(&handle, earlier)));
+            let response = json(StatusCode::OK, &describe(&handle, earlier));
+            let has_removed_duplicates = table.len() < count_before;
+            return Ok(if has_removed_duplicates { response } else { unchanged(response) });
         }
         // The pins stay, so that other options cannot make the watch adopt a bare mount point.
         Some(earlier) => StoredWatch { request, is_restricted, ..earlier.stored() },

@@ -144,8 +144,8 @@ pub(crate) fn unite(nodes: &[Node]) {
             assert!(status == 201 || timed_out(&response), "{response}");
             (status == 201).then_some(request)
         });
-        let (status, _) = node.request("POST", MEMBERS, &request);
-        assert_eq!(status, 409, "it is a member already");
+        let (status, response) = node.request("POST", MEMBERS, &request);
+        assert_eq!(status, 201, "a member can repeat its request: {response}");
     }
 }
 

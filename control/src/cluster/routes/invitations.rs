@@ -13,14 +13,17 @@ use dwcp_api::{
     ClusterInvitationQuery, ClusterInvitationRequest, ClusterInvitationTerms, ClusterInvitations,
     ClusterMembers, ClusterNode, ClusterToken, Problem, RequestedExport, paths,
 };
-use dwcp_cluster::{Attributes, ClusterError, Invitation, Invitee, JoinPermit, OwnerKey, Terms};
+use dwcp_cluster::{
+    Attributes, ClusterError, EntryRequest, EntryRight, Invitation, Invitee, JoinPermit, OwnerKey, Terms,
+};
 use dwcp_config::Identity;
 
 use super::membership::{members, owner_key};
+use super::repetition::{as_founder, conflict, respond_if_member};
 use crate::cluster::ClusterHandle;
 use crate::cluster::errors::failure;
 use crate::cluster::operations::{LIFETIME_DEFAULT_S, create, issue, terms};
-use crate::http::{ApiError, changed, json, read_json, run_blocking};
+use crate::http::{ApiError, changed, json, read_json, run_blocking, unchanged};
 
 /// Creates a cluster, or joins one with its owner key instead of an invitation.
 #[utoipa::path(post, path = paths::CLUSTER_ROSTER, tag = "cluster", request_body = ClusterEntryRequest,
@@ -36,18 +39,22 @@ pub(crate) async fn enter(
     let key = request.owner_key.map(|secret| secret.0.parse::<OwnerKey>()).transpose().map_err(failure)?;
     let (node_id, address, region) = (request.node_id, request.address, Some(attributes.region.clone()));
     let node = ClusterNode { node_id, address, region };
-    let (local, detail) = match (&request.peer, &key) {
-        (None, _) => {
-            (create(&handle, node, key.as_ref(), &attributes).await?, format!("created: {attributes}"))
-        }
-        (Some(peer), Some(key)) => {
+    if request.peer.is_some() && key.is_none() {
+        return Err(ApiError::invalid("a join through `peer` needs `owner_key`"));
+    }
+    let right = key.as_ref().map_or_else(|| as_founder(&handle), |key| EntryRight::OwnerKey(key.public()));
+    if let Some(response) = respond_if_member(&handle, right, &node, &attributes)? {
+        return Ok(response);
+    }
+    let (local, detail) = match request.peer.as_ref().zip(key.as_ref()) {
+        None => (create(&handle, node, key.as_ref(), &attributes).await?, format!("created: {attributes}")),
+        Some((peer, key)) => {
             let terms = terms(&handle, attributes.clone(), LIFETIME_DEFAULT_S);
             let permit =
                 JoinPermit::Invitation(handle.cluster.invite_self(key, peer, terms).await.map_err(failure)?);
             let local = handle.join_cluster(node, &permit).await.map_err(failure)?;
             (local, format!("admitted by {peer} with the owner key: {attributes}"))
         }
-        (Some(_), None) => return Err(ApiError::invalid("a join through `peer` needs `owner_key`")),
     };
     if let Some(key) = &key {
         handle.cluster.store_membership_proof(key).map_err(failure)?;
@@ -167,22 +174,31 @@ pub(crate) async fn admit(
     let key = owner_key(&handle.cluster, request.owner_key.as_ref())?;
     let (invitee, expects_invitation) = find_node(&request.address, name).await?;
     let identity = Identity(invitee.fingerprint);
-    let roster = local.roster();
-    let is_connected = |replica| replica == local.me || local.reached().contains(&replica);
-    if let Some(member) = roster.by_fingerprint(&identity.0).filter(|member| is_connected(member.replica)) {
-        let detail = format!("the node at {} is already the member '{}'", request.address, member.name);
-        return Err(ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Already a member", detail));
+    if let Some(confirmed) = confirmed.filter(|confirmed| *confirmed != identity) {
+        let detail =
+            format!("the node at {} has the fingerprint {identity}, not {confirmed}", request.address);
+        return Err(ApiError::unprocessable(detail));
     }
     let (schema, invitation, reason) = (ClusterAdmission::SCHEMA, None, None);
     let mut admission =
         ClusterAdmission { schema, identity: identity.to_string(), joined: false, invitation, reason };
-    let Some(confirmed) = confirmed else {
+    let roster = local.roster();
+    let is_connected = |replica| replica == local.me || local.reached().contains(&replica);
+    if let Some(member) = roster.by_fingerprint(&identity.0).filter(|member| is_connected(member.replica)) {
+        let (right, name) = (EntryRight::OwnerKey(key.public()), Some(invitee.name.as_str()));
+        let name = name.filter(|name| !name.is_empty());
+        let wanted = EntryRequest { right, name, address: None, attributes: &attributes };
+        let differences = wanted.differences(&roster, member);
+        if differences.is_empty() {
+            return Ok(unchanged(json(StatusCode::OK, &ClusterAdmission { joined: true, ..admission })));
+        }
+        let (address, name, differences) = (&request.address, &member.name, differences.join(", and "));
+        return Err(conflict(format!(
+            "the node at {address} is already the member '{name}', but {differences}"
+        )));
+    }
+    if confirmed.is_none() {
         return Ok(changed(json(StatusCode::OK, &admission), format!("looked up {}", request.address)));
-    };
-    if confirmed != identity {
-        let detail =
-            format!("the node at {} has the fingerprint {identity}, not {confirmed}", request.address);
-        return Err(ApiError::unprocessable(detail));
     }
     let terms = Terms { node: Some(identity.0), ..terms(&handle, attributes, LIFETIME_DEFAULT_S) };
     let invitation = local.invite(&key, &terms).map_err(failure)?;

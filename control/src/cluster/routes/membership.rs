@@ -13,15 +13,16 @@ use dwcp_api::{
     ClusterValue, ConsensusChange, ConsensusMessages, ConsensusStatus, ConsensusSuspects, Problem, paths,
 };
 use dwcp_cluster::{
-    Attributes, Cluster, CommandResponse, Invitation, JoinPermit, Latency, LocalMember, MemberStatus,
-    Outcome, OwnerKey, ROLLOUT_PERCENT, Roster, RosterMember, SETTINGS, SubmitError, is_key,
+    Attributes, Cluster, CommandResponse, EntryRight, Invitation, JoinPermit, Latency, LocalMember,
+    MemberStatus, Outcome, OwnerKey, ROLLOUT_PERCENT, Roster, RosterMember, SETTINGS, SubmitError, is_key,
 };
 use dwcp_consensus::{Committee, ProtocolKind, ReplicaId, Rotation};
 
+use super::repetition::{as_founder, respond_if_member};
 use crate::cluster::ClusterHandle;
 use crate::cluster::errors::failure;
 use crate::cluster::operations::{LIFETIME_DEFAULT_S, algorithm, create, issue, terms};
-use crate::http::{ApiError, changed, json, read_json};
+use crate::http::{ApiError, changed, json, read_json, unchanged};
 
 /// Creates a cluster with this node as its only member, and stores a new owner key on this node.
 #[utoipa::path(post, path = paths::CLUSTER, tag = "cluster", request_body = ClusterNode,
@@ -34,6 +35,9 @@ pub(crate) async fn init(
 ) -> Result<Response, ApiError> {
     let node: ClusterNode = read_json(&headers, body, "a node").await?;
     let attributes = Attributes { region: node.region.clone().unwrap_or_default(), ..Attributes::default() };
+    if let Some(response) = respond_if_member(&handle, as_founder(&handle), &node, &attributes)? {
+        return Ok(response);
+    }
     let local = create(&handle, node, None, &attributes).await?;
     Ok(json(StatusCode::CREATED, &members(&local)))
 }
@@ -74,8 +78,12 @@ pub(crate) async fn join(
     if permit.contact().is_empty() {
         return Err(ApiError::invalid("a `dwcp1-` token needs the address of its issuer (--peer HOST:PORT)"));
     }
-    let local =
-        handle.join_cluster(ClusterNode { node_id, address, region }, &permit).await.map_err(failure)?;
+    let stated = Attributes { region: region.clone().unwrap_or_default(), ..Attributes::default() };
+    let node = ClusterNode { node_id, address, region };
+    if let Some(response) = respond_if_member(&handle, EntryRight::Permit(&permit), &node, &stated)? {
+        return Ok(response);
+    }
+    let local = handle.join_cluster(node, &permit).await.map_err(failure)?;
     Ok(changed(json(StatusCode::CREATED, &members(&local)), format!("admitted by {}", permit.contact())))
 }
 
@@ -166,6 +174,11 @@ pub(crate) async fn put_value(
     } else if key == ROLLOUT_PERCENT && !put.value.parse().is_ok_and(|percent: u8| percent <= 100) {
         return Err(ApiError::invalid(format!("{ROLLOUT_PERCENT} must be an integer from 0 to 100")));
     }
+    if put.expected_version.is_none()
+        && let Some(response) = respond_if_set(&local, &headers, &key, Some(&put.value)).await?
+    {
+        return Ok(response);
+    }
     let expected = put.expected_version.unwrap_or(u64::MAX);
     let command = ReplicatedPut { key: key.as_bytes(), value: put.value.as_bytes(), expected };
     change(&local, &ReplicatedCommand::Put(command), &headers, &key, Some(&put.value)).await
@@ -185,7 +198,30 @@ pub(crate) async fn delete_value(
 ) -> Result<Response, ApiError> {
     let local = handle.cluster.member().map_err(failure)?;
     let key = validate_key(key)?;
+    if let Some(response) = respond_if_set(&local, &headers, &key, None).await? {
+        return Ok(response);
+    }
     change(&local, &ReplicatedCommand::Delete(key.as_bytes()), &headers, &key, None).await
+}
+
+/// The response if `key` is a cluster-wide setting that has this value already. Writing it again would need new approvals.
+async fn respond_if_set(
+    local: &LocalMember,
+    headers: &HeaderMap,
+    key: &str,
+    value: Option<&str>,
+) -> Result<Option<Response>, ApiError> {
+    // A request with an ID must reach the log, or its retry could undo a later change.
+    if !key.starts_with(SETTINGS) || command_id(headers)?.is_some() {
+        return Ok(None);
+    }
+    let present = await_decision(local, headers, local.read(key)).await?;
+    if present.as_ref().map(|present| &present.bytes[..]) != value.map(str::as_bytes) {
+        return Ok(None);
+    }
+    let (schema, key, value) = (ClusterValue::SCHEMA, key.to_owned(), value.map(str::to_owned));
+    let version = present.map(|present| present.version);
+    Ok(Some(unchanged(json(StatusCode::OK, &ClusterValue { schema, key, value, version, repeated: false }))))
 }
 
 async fn change(

@@ -2,3 +2,4 @@
 pub(crate) mod bootstrap;
 pub(crate) mod invitations;
 pub(crate) mod membership;
+mod repetition;

@@ -6,14 +6,14 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{ClusterLeaveQuery, ClusterMembers, Problem, paths};
-use dwcp_consensus::ReplicaId;
+use dwcp_cluster::{LocalMember, RosterMember};
 
 use crate::cluster::errors::failure;
 use crate::cluster::routes::membership::{
     applied_position, await_decision, client_timeout, members, stored_owner_key, unknown_member,
 };
 use crate::fleet::Fleet;
-use crate::http::{ApiError, json};
+use crate::http::{ApiError, json, unchanged};
 
 /// Removes this node, or the named member, from the cluster. If the cluster has an owner key, only a member that stores
 /// it can remove another.
@@ -28,6 +28,11 @@ pub(crate) async fn leave(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
+    // A node outside a cluster knows only that it is no member itself, so any other name remains an error.
+    let means_this_node = query.node.as_ref().is_none_or(|name| *name == fleet.node.node_id);
+    if means_this_node && fleet.cluster.member().is_err() && !fleet.cluster.has_records() {
+        return Ok(unchanged(json(StatusCode::OK, &unknown())));
+    }
     if query.force && query.node.is_none() {
         return forget(&fleet).await;
     }
@@ -41,25 +46,34 @@ pub(crate) async fn leave(
         fleet.node.apply_cluster_settings(Default::default());
         return Ok(json(StatusCode::OK, &before));
     };
-    let Some(member) = before.members.iter().find(|member| member.name == name) else {
-        return Err(unknown_member(&name, before.members.iter().map(|member| member.name.as_str())));
-    };
+    let member = member_to_remove(&local, &name).await?;
     if !query.force {
         crate::fleet::routes::placement::check_removal(&fleet, &name).await?;
     }
-    let replica = ReplicaId(member.replica);
-    let listed = local.roster().by_replica(replica).cloned();
-    let fingerprint = listed.as_ref().map(|listed| listed.fingerprint);
-    if let Some((key, listed)) = stored_owner_key(&fleet.cluster, &local)?.zip(listed) {
-        let removal = async { Ok(local.remove_as_owner(&key, &listed).await) };
+    if let Some(key) = stored_owner_key(&fleet.cluster, &local)? {
+        let removal = async { Ok(local.remove_as_owner(&key, &member).await) };
         await_decision(&local, &headers, removal).await?.map_err(|error| failure(error.into()))?;
     } else {
-        applied_position(await_decision(&local, &headers, local.remove(replica)).await?)?;
+        applied_position(await_decision(&local, &headers, local.remove(member.replica)).await?)?;
     }
-    if let Some(fingerprint) = fingerprint {
-        crate::grants::finish_member_removal(&fleet.node, &local, &name, fingerprint).await?;
-    }
+    crate::grants::finish_member_removal(&fleet.node, &local, &name, member.fingerprint).await?;
     Ok(json(StatusCode::OK, &members(&local)))
+}
+
+/// The member with this name. A client takes an unknown name for a completed removal, so only a current and complete
+/// roster gives that answer.
+pub(super) async fn member_to_remove(local: &LocalMember, name: &str) -> Result<RosterMember, ApiError> {
+    if local.roster().by_name(name).is_none() {
+        local.synchronize().await.map_err(|error| failure(error.into()))?;
+    }
+    let roster = local.roster();
+    match roster.by_name(name) {
+        Some(member) => Ok(member.clone()),
+        None if roster.is_partial => {
+            Err(ApiError::refused("this non-voter does not know all members; run the command on a voter"))
+        }
+        None => Err(unknown_member(name, roster.members.iter().map(|member| member.name.as_str()))),
+    }
 }
 
 /// Discards this node's membership without consensus, even if the member is not running.
@@ -70,7 +84,7 @@ async fn forget(fleet: &Arc<Fleet>) -> Result<Response, ApiError> {
     Ok(json(StatusCode::OK, &before.unwrap_or_else(unknown)))
 }
 
-/// An empty member list, for when the local cluster state is unreadable.
+/// An empty member list, for a node that is in no cluster, or whose cluster state is unreadable.
 fn unknown() -> ClusterMembers {
     let (cluster, replica, let_go, epoch, algorithm, members) = Default::default();
     ClusterMembers { schema: ClusterMembers::SCHEMA, cluster, replica, let_go, epoch, algorithm, members }

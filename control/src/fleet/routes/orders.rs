@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 
 use crate::fleet::Fleet;
 use crate::http::events::{MayStream, stream};
-use crate::http::{ApiError, Caller, changed, idempotency_key, json, read_json};
+use crate::http::{ApiError, Caller, changed, idempotency_key, json, read_json, unchanged};
 use crate::util::clean;
 
 /// Submits an order with this node as its author. The response follows the participants' checks, the scan of the source
@@ -68,6 +68,7 @@ pub(super) async fn respond_to_submission(
     }
     if is_replay {
         response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
+        response = unchanged(response);
     }
     Ok(changed(response, format!("order {id}: {what}")))
 }

@@ -82,7 +82,7 @@ pub(crate) async fn remove_member(
     let request: ClusterRemovalRequest = read_json(&headers, body, "a removal").await?;
     let local = fleet.cluster.member().map_err(failure)?;
     let key = owner_key(&fleet.cluster, request.owner_key.as_ref())?;
-    let member = find(&local, &request.node)?;
+    let member = super::leave::member_to_remove(&local, &request.node).await?;
     if member.replica == local.me {
         return Err(ApiError::unprocessable("this is the local node; use `dwcp cluster leave`"));
     }

@@ -89,6 +89,22 @@ impl Invitation {
         Attributes::from_wire(&signed.terms.attributes).labels.remove(key)
     }
 
+    /// The attributes that the invitation gives the node `own`, if it is valid for that node in the cluster with this ID and
+    /// owner key. It may have expired or been used.
+    pub(crate) fn attributes_in(
+        &self,
+        cluster: &[u8; 32],
+        owner_key: Option<&[u8; 32]>,
+        own: &[u8; 32],
+    ) -> Result<Attributes, &'static str> {
+        if self.cluster != *cluster {
+            return Err("the invitation is for another cluster");
+        }
+        let terms = signed_terms(&self.signed, cluster, owner_key)?;
+        check_node(&terms, own)?;
+        Ok(Attributes::from_wire(&terms.attributes))
+    }
+
     /// Proves that the holder of this invitation wants to admit `node`.
     pub(crate) fn prove(&self, node: &ReplicatedNode<'_>) -> [u8; 64] {
         self.secret.sign(&proof_statement(node))
@@ -142,25 +158,40 @@ pub(crate) fn verify<'a>(
     owner_key: Option<&[u8; 32]>,
 ) -> Result<InvitationTerms<'a>, &'static str> {
     let (node, credentials) = (&enrollment.candidate.node, &enrollment.credentials);
-    let SignedInvitation { terms, signature } =
-        SignedInvitation::decode(credentials.invitation).map_err(|_| "the invitation is malformed")?;
-    if !owner_key.is_some_and(|key| statement(cluster, &terms).is_signed_by(key, &signature)) {
-        return Err(
-            "the invitation is not signed with this cluster's owner key; create one with `dwcp cluster token`",
-        );
-    }
+    let terms = signed_terms(credentials.invitation, cluster, owner_key)?;
     if !proof_statement(node).is_signed_by(&terms.key, &credentials.proof) {
         return Err("the node does not hold the invitation's secret");
     }
     let about = MemberInfo::decode(node.about).map_err(|_| "the node's description is invalid")?;
-    if !terms.node.is_empty() && terms.node != about.fingerprint {
-        return Err("the invitation is for a node with another fingerprint");
-    }
+    check_node(&terms, &about.fingerprint)?;
     let region = terms.attributes.region;
     if !region.is_empty() && !about.region.is_empty() && region != about.region {
         return Err("the invitation specifies another region; join without --region");
     }
     Ok(terms)
+}
+
+/// Decodes a [`SignedInvitation`], and verifies its signature.
+fn signed_terms<'a>(
+    signed: &'a [u8],
+    cluster: &[u8; 32],
+    owner_key: Option<&[u8; 32]>,
+) -> Result<InvitationTerms<'a>, &'static str> {
+    let SignedInvitation { terms, signature } =
+        SignedInvitation::decode(signed).map_err(|_| "the invitation is malformed")?;
+    if !owner_key.is_some_and(|key| statement(cluster, &terms).is_signed_by(key, &signature)) {
+        return Err(
+            "the invitation is not signed with this cluster's owner key; create one with `dwcp cluster token`",
+        );
+    }
+    Ok(terms)
+}
+
+fn check_node(terms: &InvitationTerms<'_>, fingerprint: &[u8; 32]) -> Result<(), &'static str> {
+    if !terms.node.is_empty() && terms.node != fingerprint {
+        return Err("the invitation is for a node with another fingerprint");
+    }
+    Ok(())
 }
 
 fn statement(cluster: &[u8; 32], terms: &InvitationTerms<'_>) -> Statement {

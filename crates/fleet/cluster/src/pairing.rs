@@ -48,7 +48,7 @@ pub struct Grant {
     pub access: String,
     /// The name under which the inviter lists the accepting node.
     pub peer: String,
-    /// Whether that node had accepted the invitation before.
+    /// Whether that node had this grant before, by this invitation or in another way.
     pub is_repeat: bool,
 }
 

@@ -147,10 +147,7 @@ impl RosterMember {
         let stated_region = clean(about.region);
         let is_region_unconfirmed = !attributes.is_region_confirmed(&stated_region);
         let Attributes { site, region, mut labels } = attributes;
-        labels.remove(REGION_LABEL);
-        labels.remove(role::ROLE_LABEL);
-        // These labels only carried the export that the member's invitation asked for.
-        labels.retain(|key, _| !["dwcp.export", "dwcp.export-writer"].contains(&key.as_str()));
+        labels.retain(|key, _| !INTERNAL_LABELS.contains(&key.as_str()));
         Some(Self {
             site: if site.is_empty() { name.clone() } else { site },
             name,
@@ -217,5 +214,8 @@ impl Default for RosterMember {
     }
 }
 
+/// The labels that the roster omits. The last two only carry the export that a member's invitation has asked for.
+pub(crate) const INTERNAL_LABELS: [&str; 4] =
+    [REGION_LABEL, role::ROLE_LABEL, "dwcp.export", "dwcp.export-writer"];
 /// Up to this number of non-voters, a partial roster would have most of them.
 const SMALL_NON_VOTERS_MAX: usize = 16;
