@@ -1,5 +1,6 @@
 //! `dwcp`, the operator's command. All subcommands except `server`, `config`, `doctor`, `validate` and `tune` are
 //! clients of control's HTTP API. Without a configured peer, `sync`, `ls` and `check` run a temporary node instead.
+mod applied;
 mod arguments;
 mod bwlimit;
 mod checks;

@@ -37,6 +37,9 @@ pub(crate) enum AuthKey {
         /// Lifetime of the key, such as 720h [default: never expires]
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         ttl: Option<Duration>,
+        /// Create no key if an unexpired one has this name; fail if its role or lifetime differs
+        #[arg(long)]
+        if_missing: bool,
     },
     /// List the keys, without their secrets (the default)
     List,
@@ -115,6 +118,9 @@ pub(crate) struct Renew {
     /// State directory of a stopped node, or of the node with --config
     #[arg(long, value_name = "DIR", env = "DWCP_STATE_DIR", hide_env_values = true)]
     pub(crate) state_dir: Option<PathBuf>,
+    /// Keep an existing certificate; fail if it lacks a --name or has another signer
+    #[arg(long)]
+    pub(crate) if_missing: bool,
     /// Show what would be done without doing it
     #[arg(long)]
     pub(crate) dry_run: bool,

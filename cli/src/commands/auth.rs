@@ -1,27 +1,28 @@
 //! `dwcp auth` and `dwcp audit`: API keys, tokens and the audit log.
-use dwcp_api::{AuditEntry, AuditQuery, KeyRequest, KeyStats, Role, TokenRequest};
+use std::time::SystemTime;
 
+use dwcp_api::client::Client;
+use dwcp_api::{
+    Applied, AuditEntry, AuditQuery, KeyCreated, KeyRequest, KeyStats, Role, SchemaName, Timestamp,
+    TokenRequest,
+};
+use serde::Serialize;
+
+use crate::applied;
 use crate::arguments::{AuthKey, RoleName, TokenArguments};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::table::{Align, Table};
+use crate::units;
 
 pub(super) async fn keys(context: &Context, command: AuthKey) -> Result<Code, CliError> {
     let client = context.client()?;
     match command {
-        AuthKey::Create { name, role, ttl } => {
+        AuthKey::Create { name, role, ttl, if_missing } => {
             let request = KeyRequest { name, role: role.into(), ttl_seconds: ttl.map(|ttl| ttl.as_secs()) };
-            let created = client.create_api_key(&request).await?;
-            if context.json {
-                output::json(&created)?;
-            } else {
-                output::result(&format!("{}\n", plain(&created.key)))?;
-                context.note(
-                    "this is the only time that the key is shown; use it as `Authorization: Bearer KEY`",
-                );
-                context.note(&format!("to undo: dwcp auth key revoke {}", plain(&created.figures.id)));
-            }
+            let existing = if if_missing { existing_key(&client, &request).await? } else { None };
+            create_key(context, &client, &request, existing).await?;
         }
         AuthKey::List => {
             let list = client.api_keys().await?;
@@ -42,6 +43,68 @@ pub(super) async fn keys(context: &Context, command: AuthKey) -> Result<Code, Cl
         }
     }
     Ok(Code::Ok)
+}
+
+/// Output of `auth key create --json`.
+#[derive(Serialize)]
+struct KeyResult {
+    schema: SchemaName,
+    /// The node does not know the secret of an existing key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    #[serde(flatten)]
+    stats: KeyStats,
+}
+
+/// Creates a key, unless an `existing` one fulfils the request.
+async fn create_key(
+    context: &Context,
+    client: &Client,
+    request: &KeyRequest,
+    existing: Option<KeyStats>,
+) -> Result<(), CliError> {
+    let result = match existing {
+        Some(stats) => Applied::unchanged(KeyResult { schema: KeyCreated::SCHEMA, key: None, stats }),
+        None => {
+            let KeyCreated { schema, key, figures } = client.create_api_key(request).await?;
+            Applied::changed(KeyResult { schema, key: Some(key), stats: figures })
+        }
+    };
+    let KeyResult { key, stats, .. } = &result.document;
+    applied::report(context, &result, &format!("{} already has the key {}", stats.name, stats.id), |_| {
+        output::result(&format!("{}\n", plain(key.as_deref().unwrap_or_default())))?;
+        context.note("this is the only time that the key is shown; use it as `Authorization: Bearer KEY`");
+        context.note(&format!("to undo: dwcp auth key revoke {}", plain(&stats.id)));
+        Ok(())
+    })
+}
+
+/// The unexpired key that has the request's name and terms. It is an error if the keys with that name have other terms.
+async fn existing_key(client: &Client, request: &KeyRequest) -> Result<Option<KeyStats>, CliError> {
+    let now = Timestamp::from(SystemTime::now());
+    let mut keys = client.api_keys().await?.keys;
+    keys.retain(|key| key.name == request.name && key.expires_at.is_none_or(|at| at > now));
+    let lifetime_s = |key: &KeyStats| {
+        key.expires_at.map(|at| at.unix_ms().saturating_sub(key.created_at.unix_ms()) / 1000)
+    };
+    // During a rotation, several keys have one name.
+    if let Some(same) =
+        keys.iter().find(|key| key.role == request.role && lifetime_s(key) == request.ttl_seconds)
+    {
+        return Ok(Some(same.clone()));
+    }
+    let Some(other) = keys.first() else { return Ok(None) };
+    let difference = if other.role == request.role {
+        let [present, wanted] = [lifetime_s(other), request.ttl_seconds]
+            .map(|seconds| seconds.map_or_else(|| "unlimited".to_owned(), units::seconds));
+        format!("its lifetime is {present} instead of {wanted}")
+    } else {
+        format!("its role is {} instead of {}", other.role.name(), request.role.name())
+    };
+    let (name, id) = (plain(&other.name), plain(&other.id));
+    Err(CliError::new(Code::Refused, format!("{name} already has the key {id}, but {difference}")).with_hint(
+        format!("run `dwcp auth key revoke {id}` first, or omit --if-missing to add a second key"),
+    ))
 }
 
 /// Prints only the token on stdout, so that a script can capture it.

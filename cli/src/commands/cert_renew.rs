@@ -2,17 +2,19 @@
 //! one supplies the file paths and notices the change. The previous files are kept with the suffix `.old`.
 use std::fs::OpenOptions;
 use std::io::Write;
+use std::net::IpAddr;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dwcp_api::{CERTIFICATE_RENEWAL_UNIT, Timestamp};
+use dwcp_api::{Applied, CERTIFICATE_RENEWAL_UNIT, Timestamp};
 use dwcp_sys::fs::{Durability, PRIVATE, Replacement, parent};
 use dwcp_sys::identity::STATE_DIRECTORY;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType};
 use serde::Serialize;
 use x509_parser::extensions::GeneralName;
 
+use crate::applied;
 use crate::arguments::Renew;
 use crate::configuration::Node;
 use crate::context::Context;
@@ -43,9 +45,23 @@ pub(super) async fn run(context: &Context, arguments: &Renew) -> Result<Code, Cl
     let Files { certificate, key, is_for_next_start } = files(context, arguments).await?;
     let previous = Previous::read(&certificate)?;
     check_is_key(&key)?;
+    // A certificate is of no use without its key, so it then counts as missing.
+    if let Some(existing) = previous.as_ref().filter(|_| arguments.if_missing && key.exists()) {
+        existing.check_fulfils(arguments, &certificate)?;
+        let kept = Renewed {
+            schema: SCHEMA,
+            dry_run: arguments.dry_run,
+            certificate,
+            key,
+            names: existing.names.clone(),
+            signed_by: existing.signer().to_owned(),
+            expires_at: existing.expires_at,
+        };
+        return report(context, &Applied::unchanged(kept), "");
+    }
     if arguments.ca.is_none()
         && !arguments.self_signed
-        && previous.as_ref().is_some_and(|it| !it.is_self_signed)
+        && previous.as_ref().is_some_and(|it| !it.is_self_signed())
     {
         return Err(CliError::usage(format!("{} is signed by a CA", certificate.display()))
             .with_hint("sign the new one with --ca FILE --ca-key FILE, or use --self-signed"));
@@ -60,7 +76,7 @@ pub(super) async fn run(context: &Context, arguments: &Renew) -> Result<Code, Cl
     }
     let signed_by = arguments.ca.as_ref().map_or_else(|| "itself".into(), |ca| ca.display().to_string());
     let renewed = Renewed {
-        schema: "dwcp.cert-renew/1",
+        schema: SCHEMA,
         dry_run: arguments.dry_run,
         certificate,
         key,
@@ -75,7 +91,7 @@ pub(super) async fn run(context: &Context, arguments: &Renew) -> Result<Code, Cl
         }
         (false, false) => "this is the first certificate: a running daemon opens api.tls_listen within 5 s",
     };
-    report(context, &renewed, note)
+    report(context, &Applied::changed(renewed), note)
 }
 
 /// Finds the paths. A running node takes precedence, because it may use another configuration or have overrides. It is
@@ -133,11 +149,13 @@ async fn configured_files(context: &Context, arguments: &Renew) -> Result<Files,
     Ok(Files { certificate: security.certificate_file, key: security.key_file, is_for_next_start: false })
 }
 
-fn report(context: &Context, renewed: &Renewed, note: &str) -> Result<Code, CliError> {
-    if context.json {
-        output::json(renewed)?;
-        return Ok(Code::Ok);
-    }
+fn report(context: &Context, result: &Applied<Renewed>, note: &str) -> Result<Code, CliError> {
+    let state = format!("The certificate {} already exists", result.document.certificate.display());
+    applied::report(context, result, &state, |renewed| print_renewed(context, renewed, note))?;
+    Ok(Code::Ok)
+}
+
+fn print_renewed(context: &Context, renewed: &Renewed, note: &str) -> Result<(), CliError> {
     let verb = if renewed.dry_run { "would be created" } else { "created" };
     let (file, names) = (renewed.certificate.display(), renewed.names.join(", "));
     output::result(&format!(
@@ -147,13 +165,15 @@ fn report(context: &Context, renewed: &Renewed, note: &str) -> Result<Code, CliE
     if !renewed.dry_run {
         context.note(note);
     }
-    Ok(Code::Ok)
+    Ok(())
 }
 
-/// Details of the certificate being replaced.
+/// Details of an existing certificate.
 struct Previous {
     names: Vec<String>,
-    is_self_signed: bool,
+    subject: String,
+    issuer: String,
+    expires_at: Timestamp,
 }
 
 impl Previous {
@@ -170,8 +190,45 @@ impl Previous {
         let names = alternatives.iter().flat_map(|extension| &extension.value.general_names);
         Ok(Some(Self {
             names: names.filter_map(name).collect(),
-            is_self_signed: parsed.subject() == parsed.issuer(),
+            subject: parsed.subject().to_string(),
+            issuer: parsed.issuer().to_string(),
+            expires_at: Timestamp::from_unix_ms(
+                u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0) * 1000,
+            ),
         }))
+    }
+
+    fn is_self_signed(&self) -> bool {
+        self.subject == self.issuer
+    }
+
+    fn signer(&self) -> &str {
+        if self.is_self_signed() { "itself" } else { &self.issuer }
+    }
+
+    /// Fails if the certificate in `file` differs from the requested one. `--if-missing` never replaces a certificate,
+    /// because clients may have pinned it.
+    fn check_fulfils(&self, arguments: &Renew, file: &Path) -> Result<(), CliError> {
+        let has_signer = match &arguments.ca {
+            Some(ca) => Self::read(ca)?.ok_or_else(|| not_pem(ca, "CA certificate"))?.subject == self.issuer,
+            None => !arguments.self_signed || self.is_self_signed(),
+        };
+        // An address has several spellings, and the certificate has the canonical one.
+        let canonical =
+            |name: &String| name.parse().map_or_else(|_| name.clone(), |ip: IpAddr| ip.to_string());
+        let mut wanted = arguments.name.iter().map(canonical);
+        let difference = if let Some(name) = wanted.find(|name| !self.names.contains(name)) {
+            format!("lacks the name {name}")
+        } else if !has_signer {
+            format!("is signed by {}", self.signer())
+        } else if !self.is_self_signed() && self.expires_at <= Timestamp::from(SystemTime::now()) {
+            // The node renews a self-signed certificate by itself, and may store the result in another file.
+            format!("expired at {}", self.expires_at)
+        } else {
+            return Ok(());
+        };
+        let message = output::plain(&format!("{} exists, but {difference}", file.display()));
+        Err(CliError::new(Code::Refused, message).with_hint("omit --if-missing to replace it"))
     }
 }
 
@@ -199,8 +256,8 @@ fn name(name: &GeneralName<'_>) -> Option<String> {
     match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
         GeneralName::IPAddress(bytes) => {
-            let v4 = || <[u8; 4]>::try_from(*bytes).ok().map(std::net::IpAddr::from);
-            let address = v4().or_else(|| <[u8; 16]>::try_from(*bytes).ok().map(std::net::IpAddr::from))?;
+            let v4 = || <[u8; 4]>::try_from(*bytes).ok().map(IpAddr::from);
+            let address = v4().or_else(|| <[u8; 16]>::try_from(*bytes).ok().map(IpAddr::from))?;
             Some(address.to_string())
         }
         _ => None,
@@ -353,6 +410,7 @@ fn not_pem(file: &Path, what: &str) -> CliError {
     CliError::general(format!("{} holds no usable {what} (PEM)", file.display()))
 }
 
+const SCHEMA: &str = "dwcp.cert-renew/1";
 const CERTIFICATE_SETTING: &str = "security.tls.cert_file";
 const KEY_SETTING: &str = "security.tls.key_file";
 /// Occurs in every PEM private key.

@@ -1,13 +1,15 @@
 //! `dwcp cluster` and `dwcp debug consensus`: membership, replicated values and consensus status.
 use std::time::Duration;
 
+use dwcp_api::client::Client;
 use dwcp_api::{
-    ClusterMembers, ClusterPurgeRequest, ClusterPut, ClusterRestoreRequest, ClusterRoleChange,
-    ConsensusChange, ConsensusStatus,
+    ClusterPurgeRequest, ClusterPut, ClusterRestoreRequest, ClusterRoleChange, ConsensusChange,
+    ConsensusStatus,
 };
 
 use super::cluster_members::show;
-use super::{cluster_join, cluster_roster};
+use super::{cluster_join, cluster_removal, cluster_roster};
+use crate::applied;
 use crate::arguments::{Cluster, ClusterRole};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -50,22 +52,16 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Cli
         }
         Cluster::Evacuate(arguments) => return super::fleet::placement::evacuate(context, &arguments).await,
         Cluster::Leave { force } => {
-            let before = if force {
-                super::fleet::placement::leave_by_force(context, &client).await?
-            } else {
-                super::fleet::placement::leave(context, &client).await?
+            let leave = async |client: &Client| {
+                if force {
+                    super::fleet::placement::leave_by_force(context, client).await
+                } else {
+                    super::fleet::placement::leave(context, client).await
+                }
             };
-            left(context, &before)?;
+            cluster_removal::report_leave(context, &client.apply(leave).await?)?;
         }
-        Cluster::Remove(arguments) => {
-            let members = cluster_roster::remove(context, &client, &arguments).await?;
-            let own = members.members.iter().find(|member| member.replica == members.replica);
-            if own.is_some_and(|own| own.name == arguments.node) {
-                left(context, &members)?;
-            } else {
-                show(context, &members)?;
-            }
-        }
+        Cluster::Remove(arguments) => cluster_removal::remove(context, &client, &arguments).await?,
         Cluster::List => show(context, &client.cluster_members().await?)?,
         Cluster::State => super::cluster_state::nodes(context).await?,
         Cluster::Algorithm { algorithm } => {
@@ -114,15 +110,21 @@ pub(super) async fn settings(
     for (key, value) in changes {
         let key = dwcp_config::canonical(&key).unwrap_or(key);
         let place = format!("config/{key}");
-        let answer = match value {
+        let state = match value {
+            Some(_) => format!("The cluster already has this value for {key}"),
+            None => format!("The cluster has no value for {key}"),
+        };
+        let request = async |client: &Client| match value {
             Some(value) => {
                 client.put_cluster_value(&place, &ClusterPut { value, expected_version: None }).await
             }
             None => client.delete_cluster_value(&place).await,
         };
-        match answer {
-            Ok(answer) if context.json => output::json(&answer)?,
-            Ok(_) => context.note(&format!("{}: committed for all nodes", plain(&key))),
+        match client.apply(request).await {
+            Ok(answer) => applied::report(context, &answer, &state, |_| {
+                context.note(&format!("{}: committed for all nodes", plain(&key)));
+                Ok(())
+            })?,
             Err(error) => {
                 // The last error determines the exit code.
                 if let Some(previous) = missing.replace(super::config::as_configuration(error)) {
@@ -132,15 +134,6 @@ pub(super) async fn settings(
         }
     }
     missing.map_or(Ok(Code::Ok), Err)
-}
-
-/// Reports that this node has left. `before` is the membership before it did.
-fn left(context: &Context, before: &ClusterMembers) -> Result<(), CliError> {
-    if context.json {
-        output::json(before)?;
-    }
-    context.note("this node has left the cluster");
-    Ok(())
 }
 
 pub(super) async fn debug(context: &Context) -> Result<Code, CliError> {

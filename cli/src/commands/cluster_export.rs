@@ -72,6 +72,11 @@ impl PendingExport {
         Ok(Some(Self { exists: existing.is_some(), export, directory: Some(directory) }))
     }
 
+    /// Whether [`Self::add`] would add an export or keep a new directory.
+    pub(super) fn is_change(&self) -> bool {
+        self.directory.as_ref().is_some_and(|directory| !self.exists || directory.is_created())
+    }
+
     pub(super) async fn add(self, context: &Context, client: &Client) -> Result<(), CliError> {
         let RequestedExport { name, writer } = &self.export;
         let command = |path: &str| {

@@ -3,13 +3,14 @@ use std::time::Duration;
 
 use dwcp_api::client::Client;
 use dwcp_api::{
-    ClusterAdmissionRequest, ClusterAttributes, ClusterEntryRequest, ClusterInvitationRequest,
-    ClusterJoinRequest, ClusterRoster,
+    Applied, ClusterAdmission, ClusterAdmissionRequest, ClusterAttributes, ClusterEntryRequest,
+    ClusterInvitationRequest, ClusterJoinRequest, ClusterMembers, ClusterRoster,
 };
 
 use super::cluster_export::{self, PendingExport};
 use super::cluster_members::show;
 use super::cluster_roster::{UNCONFIRMED_REGION, read_owner_key, warn_about_owner_key};
+use crate::applied;
 use crate::arguments::{
     ClusterAttributeOptions, ClusterInit, ClusterJoin, ClusterRoleOptions, ClusterTokens,
 };
@@ -22,9 +23,12 @@ pub(super) async fn init(context: &Context, client: &Client, arguments: ClusterI
     let ClusterInit { node_id, address, attributes, key } = arguments;
     let (is_named, attributes, owner_key) = (address.is_some(), convert(attributes), read_owner_key(&key)?);
     let request = ClusterEntryRequest { peer: None, node_id, address, attributes, owner_key };
-    let members = client.enter_cluster(&request).await?;
-    show(context, &members)?;
-    if let (false, Some(own)) = (is_named, members.members.first()) {
+    let entered = client.apply(async |client| client.enter_cluster(&request).await).await?;
+    report_membership(context, &entered)?;
+    if !entered.changed {
+        return Ok(());
+    }
+    if let (false, Some(own)) = (is_named, entered.document.members.first()) {
         let address = plain(&own.address);
         context.note(&format!("this node advertises {address}; use --address to choose another address"));
     }
@@ -106,16 +110,18 @@ pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Co
         dwcp_config::Config::default().api.listen.port()
     };
     let address = address.map(|address| dwcp_config::with_default_port(&address, port));
-    let members = match (token, peer, address) {
+    let entered = match (token, peer, address) {
         (Some(token), peer, address) => {
             let region = Some(attributes.region).filter(|region| !region.is_empty());
             let peer = peer.unwrap_or_default();
             let states_region = region.is_some();
             let export = PendingExport::prepare(context, client, &token, directory.as_deref()).await?;
-            let members =
-                client.join_cluster(&ClusterJoinRequest { peer, token, node_id, address, region }).await?;
-            if let Some(export) = export {
+            let request = ClusterJoinRequest { peer, token, node_id, address, region };
+            let mut joined = client.apply(async |client| client.join_cluster(&request).await).await?;
+            // A member may still lack the export, for example if an earlier run has failed after the join.
+            if let Some(export) = export.filter(|export| joined.changed || export.is_change()) {
                 export.add(context, client).await?;
+                joined.changed = true;
             }
             if states_region
                 && client
@@ -126,18 +132,19 @@ pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Co
             {
                 context.note(UNCONFIRMED_REGION);
             }
-            members
+            joined
         }
         (None, peer @ Some(_), address) if owner_key.is_some() => {
-            client
-                .enter_cluster(&ClusterEntryRequest { peer, node_id, address, attributes, owner_key })
-                .await?
+            let request = ClusterEntryRequest { peer, node_id, address, attributes, owner_key };
+            client.apply(async |client| client.enter_cluster(&request).await).await?
         }
         (None, None, Some(address)) => {
             let identity = fingerprint.map(|fingerprint| fingerprint.to_string());
             let mut request = ClusterAdmissionRequest { address, identity, node_id, attributes, owner_key };
-            if request.identity.is_none() {
-                let found = client.admit_to_cluster(&request).await?.identity;
+            let mut admission = client.apply(async |client| client.admit_to_cluster(&request).await).await?;
+            // Without a fingerprint, the request has only looked the node up. A member needs no confirmation.
+            if request.identity.is_none() && !admission.document.joined {
+                let found = admission.document.identity;
                 let finding =
                     format!("the node at {} has the fingerprint {}", plain(&request.address), plain(&found));
                 if yes {
@@ -146,8 +153,9 @@ pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Co
                     confirm(&finding)?;
                 }
                 request.identity = Some(found);
+                admission = Applied::changed(client.admit_to_cluster(&request).await?);
             }
-            return admit(context, client, &request).await;
+            return report_admission(context, client, &request, &admission).await;
         }
         (None, Some(_), _) => return Err(CliError::usage("--peer needs --token or --owner-key")),
         (None, None, None) => {
@@ -157,10 +165,17 @@ pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Co
             ));
         }
     };
-    if members.members.iter().any(|member| member.replica == members.replica && member.address.is_empty()) {
+    let ClusterMembers { members, replica, .. } = &entered.document;
+    if entered.changed && members.iter().any(|member| member.replica == *replica && member.address.is_empty())
+    {
         context.note(DIALS_OUT);
     }
-    show(context, &members).map(|()| Code::Ok)
+    report_membership(context, &entered).map(|()| Code::Ok)
+}
+
+fn report_membership(context: &Context, entered: &Applied<ClusterMembers>) -> Result<(), CliError> {
+    let state = "This node is already a member on these terms";
+    applied::report(context, entered, state, |members| show(context, members))
 }
 
 /// Whether this node's own region is unconfirmed.
@@ -178,14 +193,18 @@ fn confirm(finding: &str) -> Result<(), CliError> {
         .with_hint("in a script, pass --fingerprint or --yes"))
 }
 
-async fn admit(
+async fn report_admission(
     context: &Context,
     client: &Client,
     request: &ClusterAdmissionRequest,
+    result: &Applied<ClusterAdmission>,
 ) -> Result<Code, CliError> {
-    let admission = client.admit_to_cluster(request).await?;
+    let admission = &result.document;
     if context.json {
-        output::json(&admission)?;
+        output::json(result)?;
+    } else if !result.changed {
+        let state = format!("The node at {} is already a member on these terms", request.address);
+        applied::note_unchanged(context, &state);
     } else if let Some(invitation) = &admission.invitation {
         context.note(&plain(admission.reason.as_deref().unwrap_or_default()));
         context.note("to complete the join, run this on that node within an hour:");

@@ -2,14 +2,14 @@
 use std::io::Read;
 use std::time::Duration;
 
-use dwcp_api::client::{Client, ClientError};
+use dwcp_api::client::Client;
 use dwcp_api::{
-    ClusterMemberChange, ClusterMembers, ClusterOwnerKeyRequest, ClusterPurgeRequest, ClusterRemovalRequest,
-    ClusterRestoreRequest, ClusterRoster, OwnerKeySecret, Problem,
+    ClusterMemberChange, ClusterOwnerKeyRequest, ClusterPurgeRequest, ClusterRestoreRequest, ClusterRoster,
+    OwnerKeySecret,
 };
 
 use super::cluster_members::describe_voters;
-use crate::arguments::{ClusterLabel, ClusterRemove, OwnerKeyCommand, OwnerKeyOption};
+use crate::arguments::{ClusterLabel, OwnerKeyCommand, OwnerKeyOption};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
@@ -90,43 +90,6 @@ pub(super) async fn label(
     status(context, &client.change_cluster_member(&arguments.node, &change).await?)
 }
 
-/// Removes another member with the owner key if that is available. Otherwise it asks for a removal by approval,
-/// which only a cluster without an owner key grants.
-pub(super) async fn remove(
-    context: &Context,
-    client: &Client,
-    arguments: &ClusterRemove,
-) -> Result<ClusterMembers, CliError> {
-    let node = arguments.node.as_str();
-    let owner_key = read_owner_key(&arguments.key)?;
-    let roster = client.cluster_roster().await.ok();
-    let member = roster.iter().flat_map(|roster| &roster.members).find(|member| member.name == node);
-    let can_sign = |roster: &ClusterRoster| {
-        roster.owner_key_file.is_some() && member.is_none_or(|it| it.replica != roster.replica)
-    };
-    let result = if owner_key.is_some() || roster.as_ref().is_some_and(can_sign) {
-        let request = ClusterRemovalRequest { node: node.to_owned(), owner_key };
-        if arguments.force {
-            client.force_removal_with_owner_key(&request).await
-        } else {
-            client.remove_with_owner_key(&request).await
-        }
-    } else if arguments.force {
-        client.force_removal_from_cluster(node).await
-    } else {
-        client.remove_from_cluster(node).await
-    };
-    let is_removed = result.is_ok()
-        || matches!(&result, Err(ClientError::Refused(problem)) if problem.kind == Problem::ACCESS_REMAINS);
-    if let Some(member) = member.filter(|member| is_removed && !member.standing_orders.is_empty()) {
-        context.note(&format!(
-            "{} was the author or the source of these standing orders, which have ended: {}. Delivered files stay; \
-             submit the orders again for members that join or return later",
-plain(node), listed(&member.standing_orders)));
-    }
-    Ok(result?)
-}
-
 pub(super) async fn restore(context: &Context, request: &ClusterRestoreRequest) -> Result<(), CliError> {
     context.note("waiting for the members to send their records");
     let restore = context.client_with_timeout(RESTORE_TIMEOUT)?.restore_cluster(request).await?;
@@ -155,7 +118,7 @@ pub(super) async fn restore(context: &Context, request: &ClusterRestoreRequest) 
     Ok(())
 }
 
-fn listed(items: &[impl ToString]) -> String {
+pub(super) fn listed(items: &[impl ToString]) -> String {
     let texts: Vec<String> = items.iter().map(|item| plain(&item.to_string())).collect();
     if texts.is_empty() { "none".to_owned() } else { texts.join(", ") }
 }

@@ -7,12 +7,13 @@ use std::path::Path;
 
 use dwcp_abi::wire::limit_to_readers;
 use dwcp_api::client::ClientError;
-use dwcp_api::{ConfigChange, KeyChange, Problem};
+use dwcp_api::{Applied, ConfigChange, KeyChange, Problem};
 use dwcp_config::Applies;
 use dwcp_sys::identity::STATE_DIRECTORY;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use crate::applied;
 use crate::arguments::Config;
 use crate::configuration::Node;
 use crate::context::Context;
@@ -67,13 +68,14 @@ pub(super) async fn run(context: &Context, command: Config) -> Result<Code, CliE
                 _ => failure,
             })
         }
-        Config::Diff => {
-            let change = context.client()?.reload_config(true).await.map_err(as_configuration)?;
-            report(context, &change)
-        }
-        Config::Reload => {
-            let change = context.client()?.reload_config(false).await.map_err(as_configuration)?;
-            report(context, &change)
+        Config::Diff | Config::Reload => {
+            let is_dry_run = matches!(command, Config::Diff);
+            let change = context.client()?.apply(async |client| client.reload_config(is_dry_run).await).await;
+            report(
+                context,
+                &change.map_err(as_configuration)?,
+                "The node already has the values of its files",
+            )
         }
         Config::Migrate { file, output } => migrate(context, &file, output.as_deref()),
         Config::Preset { name: None, .. } => presets(context),
@@ -103,17 +105,10 @@ pub(super) async fn set_entry(
     context: &Context,
     pattern: &str,
     name: &str,
-    entry: Option<Value>,
-) -> Result<Code, CliError> {
-    let change =
-        context.client()?.set_entry(pattern, name, entry.as_ref()).await.map_err(as_configuration)?;
-    // A repeated removal succeeds, but a mistyped name must not look as if the access had ended.
-    if entry.is_none() && change.changes.is_empty() {
-        let subject = if pattern == dwcp_api::paths::PEER_PATTERN { "peer" } else { "export" };
-        context
-            .note(&format!("no {subject} is called {}; `dwcp {subject}s` lists them", output::plain(name)));
-    }
-    report(context, &change)
+    entry: Option<&Value>,
+) -> Result<Applied<ConfigChange>, CliError> {
+    let change = context.client()?.apply(async |client| client.set_entry(pattern, name, entry).await).await;
+    change.map_err(as_configuration)
 }
 
 /// Prints only the effective value.
@@ -134,11 +129,12 @@ async fn change(context: &Context, changes: Map<String, Value>, dry_run: bool) -
     let is_set = !dry_run && changes.values().any(|value| !value.is_null());
     // If the origins are unavailable, the undo hint assumes that no key was set before.
     let before = if is_set { client.config_with_origins().await.ok() } else { None };
-    let change = client.set_config(&changes, dry_run).await.map_err(as_configuration)?;
-    let code = report(context, &change)?;
-    if is_set && !change.changes.is_empty() {
+    let change = client.apply(async |client| client.set_config(&changes, dry_run).await).await;
+    let change = change.map_err(as_configuration)?;
+    let code = report(context, &change, "The effective values are the same as before")?;
+    if is_set && change.changed {
         let origins = before.and_then(|document| document.origins).unwrap_or_default();
-        let undo_commands = undo_commands(&changes, &change, &origins);
+        let undo_commands = undo_commands(&changes, &change.document, &origins);
         // The other changes may come from the files, in which case there is nothing to undo.
         if !undo_commands.is_empty() {
             context.note(&format!("to undo: {}", output::plain(&undo_commands)));
@@ -175,18 +171,23 @@ fn undo_commands(
     commands.collect::<Vec<_>>().join("; ")
 }
 
+/// Prints the warnings and the changes. `state` is the reason if there is no change.
+pub(super) fn report(
+    context: &Context,
+    change: &Applied<ConfigChange>,
+    state: &str,
+) -> Result<Code, CliError> {
+    if !context.json {
+        for warning in &change.document.warnings {
+            context.note(&format!("note: {}", output::plain(warning)));
+        }
+    }
+    applied::report(context, change, state, |change| print_changes(context, change))?;
+    Ok(Code::Ok)
+}
+
 /// Prints the changes and the restarts that they need.
-fn report(context: &Context, change: &ConfigChange) -> Result<Code, CliError> {
-    if context.json {
-        output::json(change)?;
-        return Ok(Code::Ok);
-    }
-    for warning in &change.warnings {
-        context.note(&format!("note: {}", output::plain(warning)));
-    }
-    if change.changes.is_empty() {
-        context.note("no changes");
-    }
+fn print_changes(context: &Context, change: &ConfigChange) -> Result<(), CliError> {
     let mut text = String::new();
     let mut waited_for = BTreeMap::new();
     for KeyChange { key, from, to } in &change.changes {
@@ -209,7 +210,7 @@ fn report(context: &Context, change: &ConfigChange) -> Result<Code, CliError> {
     for (daemon, unit) in waited_for.into_iter().filter(|_| !change.dry_run) {
         context.note(&format!("to restart {daemon}: systemctl restart {unit}; or restart `dwcp server`"));
     }
-    Ok(Code::Ok)
+    Ok(())
 }
 
 /// The daemon that reads a key at startup, and its unit. Restarting the other daemon too would needlessly close tunnels

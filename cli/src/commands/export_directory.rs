@@ -68,6 +68,11 @@ impl ExportDirectory {
         Ok(directory)
     }
 
+    /// Whether this command has created the directory.
+    pub(super) fn is_created(&self) -> bool {
+        self.is_created
+    }
+
     /// Why the dataplane cannot use the directory for `access`, with the fix as a hint.
     pub(super) fn obstacle(&self, context: &Context, access: &str) -> Option<CliError> {
         let mut view = DataplaneView::open(context);

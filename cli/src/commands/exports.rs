@@ -16,7 +16,8 @@ pub(super) async fn run(context: &Context, command: Option<Exports>) -> Result<C
         None | Some(Exports::List) => list(context).await,
         Some(Exports::Add(export)) => add(context, &export).await,
         Some(Exports::Remove { name }) => {
-            config::set_entry(context, paths::EXPORT_PATTERN, &name, None).await
+            let change = config::set_entry(context, paths::EXPORT_PATTERN, &name, None).await?;
+            config::report(context, &change, &format!("There is no export {name}"))
         }
     }
 }
@@ -54,7 +55,9 @@ async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
         // The doctor and the listing then show that the node writes there.
         (entry["pool"], entry["access"]) = (size.0.into(), "read-write".into());
     }
-    let code = config::set_entry(context, paths::EXPORT_PATTERN, name, Some(entry)).await?;
+    let mut change = config::set_entry(context, paths::EXPORT_PATTERN, name, Some(&entry)).await?;
+    change.changed |= directory.is_created();
+    let code = config::report(context, &change, &format!("The export {name} already has these settings"))?;
     // The export may have kept options that this command has not stated.
     let stored = context.client()?.config().await.map(|document| document.config).unwrap_or_default();
     let mut exports = stored["exports"].as_array().into_iter().flatten();

@@ -12,6 +12,7 @@ mod cluster_bootstrap;
 mod cluster_export;
 mod cluster_join;
 mod cluster_members;
+mod cluster_removal;
 mod cluster_roster;
 mod cluster_state;
 mod compress;

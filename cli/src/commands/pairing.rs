@@ -4,11 +4,12 @@ use std::time::{Duration, SystemTime};
 
 use dwcp_api::client::ClientError;
 use dwcp_api::{
-    InvitationText, PairingRequest, PeerInvitation, PeerInvitationRequest, PeerInvitationState, Problem,
-    Timestamp,
+    InvitationText, Pairing, PairingRequest, PeerInvitation, PeerInvitationRequest, PeerInvitationState,
+    Problem, Timestamp,
 };
 
 use super::export_directory::{ExportDirectory, IfMissing};
+use crate::applied;
 use crate::arguments::{AcceptedInvitation, NewInvitation};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -63,10 +64,15 @@ pub(super) async fn accept(context: &Context, arguments: AcceptedInvitation) -> 
     }
     let request = PairingRequest { token: InvitationText(text), peer, address };
     let client = context.client_with_timeout(ACCEPT_TIMEOUT)?;
-    let pairing = client.accept_peer_invitation(&request).await.map_err(explain)?;
-    if context.json {
-        return output::json(&pairing).map(|()| Code::Ok);
-    }
+    let accepted = client.apply(async |client| client.accept_peer_invitation(&request).await).await;
+    let accepted = accepted.map_err(explain)?;
+    let Pairing { peer, export, access, .. } = &accepted.document;
+    let state = format!("This node may already {} {peer}:{export}/", verb(access));
+    applied::report(context, &accepted, &state, |pairing| print_pairing(context, pairing))?;
+    Ok(Code::Ok)
+}
+
+fn print_pairing(context: &Context, pairing: &Pairing) -> Result<(), CliError> {
     let (peer, export) = (plain(&pairing.peer), format!("{}:{}/", pairing.peer, pairing.export));
     output::result(&format!(
         "paired with {peer}; this node may {} {}\n",
@@ -78,7 +84,7 @@ pub(super) async fn accept(context: &Context, arguments: AcceptedInvitation) -> 
         _ => format!("next: dwcp send PATH {}", quoted(&export)),
     });
     context.note(&format!("`dwcp sync` also takes {peer} to mean this peer; --route=ssh overrides that"));
-    Ok(Code::Ok)
+    Ok(())
 }
 
 pub(super) async fn list(context: &Context) -> Result<Code, CliError> {

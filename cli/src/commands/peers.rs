@@ -40,7 +40,11 @@ async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
     if *replace_identity {
         entry["replace_identity"] = true.into();
     }
-    let code = config::set_entry(context, paths::PEER_PATTERN, name, Some(entry)).await?;
+    let change = config::set_entry(context, paths::PEER_PATTERN, name, Some(&entry)).await?;
+    let code = config::report(context, &change, &format!("The peer {name} already has these settings"))?;
+    if !change.changed {
+        return Ok(code);
+    }
     context.note(&format!(
         "in `dwcp sync`, {name}:PATH now means an export; a script that reaches {name} with ssh needs --route=ssh"
     ));
@@ -59,7 +63,11 @@ async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
 }
 
 async fn remove(context: &Context, name: &str) -> Result<Code, CliError> {
-    let code = config::set_entry(context, paths::PEER_PATTERN, name, None).await?;
+    let change = config::set_entry(context, paths::PEER_PATTERN, name, None).await?;
+    let code = config::report(context, &change, &format!("There is no peer {name}"))?;
+    if !change.changed {
+        return Ok(code);
+    }
     context.note(&format!(
         "unless {name} is a member of the cluster, `dwcp sync` now reaches it with ssh; --route=peer prevents that"
     ));

@@ -1,7 +1,9 @@
 //! `dwcp tunnel`: lists, adds and removes tunnels.
-use dwcp_api::{TunnelList, TunnelRequest, TunnelState, TunnelStats};
+use dwcp_api::client::ClientError;
+use dwcp_api::{Applied, Problem, TunnelList, TunnelRequest, TunnelState, TunnelStats};
 
 use super::peers::last_error;
+use crate::applied;
 use crate::arguments::Tunnel;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -21,17 +23,21 @@ async fn add(context: &Context, listen: &str, destination: &str) -> Result<Code,
     let tunnel = dwcp_config::Tunnel::new(listen, destination).map_err(CliError::usage)?;
     let request =
         TunnelRequest { listen: tunnel.listen.to_string(), peer: tunnel.peer, target: tunnel.target };
-    let added = context.client()?.add_tunnel(&request).await?;
-    if context.json {
-        output::json(&added)?;
-        return Ok(Code::Ok);
-    }
-    let TunnelStats { listen, peer, target, state, .. } = &added.tunnel;
+    let added = context.client()?.apply(async |client| client.add_tunnel(&request).await).await?;
+    let TunnelStats { listen, peer, target, state, .. } = &added.document.tunnel;
     let state = match state {
         TunnelState::Listening => "listening",
         TunnelState::Failed | TunnelState::Waiting => "saved; it will listen once the dataplane is running",
     };
-    context.note(&format!("{listen} -> {}:{}: {state}", plain(peer), plain(target)));
+    applied::report(
+        context,
+        &added,
+        &format!("The tunnel {listen} already leads to {peer}:{target}"),
+        |_| {
+            context.note(&format!("{listen} -> {}:{}: {state}", plain(peer), plain(target)));
+            Ok(())
+        },
+    )?;
     Ok(Code::Ok)
 }
 
@@ -50,25 +56,34 @@ async fn list(context: &Context) -> Result<Code, CliError> {
 }
 
 async fn remove(context: &Context, listen: &str) -> Result<Code, CliError> {
-    let list = context.client()?.remove_tunnel(listen).await?;
-    if context.json {
-        output::json(&list)?;
-        return Ok(Code::Ok);
-    }
+    let client = context.client()?;
+    let removal = match client.remove_tunnel(listen).await {
+        Err(ClientError::Refused(problem)) if problem.kind == Problem::UNKNOWN_TUNNEL => {
+            Applied::unchanged(client.tunnels().await?)
+        }
+        result => Applied::changed(result?),
+    };
+    applied::report(context, &removal, &format!("There is no tunnel {listen}"), |remaining| {
+        context.note(&describe_removal(listen, remaining));
+        Ok(())
+    })?;
+    Ok(Code::Ok)
+}
+
+fn describe_removal(listen: &str, remaining: &TunnelList) -> String {
     // The configuration may define a tunnel at the same address. A dummy peer and target suffice to normalize the
     // address.
     let address = dwcp_config::Tunnel::new(listen, "x:x:1")
         .map_or_else(|_| listen.to_owned(), |tunnel| tunnel.listen.to_string());
-    let stays = list.tunnels.iter().find(|tunnel| tunnel.listen == address);
-    context.note(&match stays {
+    let stays = remaining.tunnels.iter().find(|tunnel| tunnel.listen == address);
+    match stays {
         Some(TunnelStats { peer, target, .. }) => format!(
             "{listen}: removed; the tunnel to {}:{} remains, because it is configured in tunnels.listen",
             plain(peer),
             plain(target)
         ),
         None => format!("{listen}: tunnel removed; established connections stay open"),
-    });
-    Ok(Code::Ok)
+    }
 }
 
 fn render(list: &TunnelList) -> String {

@@ -1,9 +1,11 @@
 //! `dwcp watches`: lists, resumes and removes the watches that `dwcp sync --watch --detach` has stored.
 use std::time::SystemTime;
 
-use dwcp_api::{Timestamp, WatchList};
+use dwcp_api::client::{Client, ClientError};
+use dwcp_api::{Applied, Problem, Timestamp, WatchList};
 
 use super::peers::last_error;
+use crate::applied;
 use crate::arguments::{Watches, WatchesCommand};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -13,26 +15,45 @@ use crate::units;
 
 pub(super) async fn run(context: &Context, arguments: Watches) -> Result<Code, CliError> {
     let client = context.client()?;
-    let command = arguments.command.unwrap_or(WatchesCommand::List);
-    let list = match command {
-        WatchesCommand::List => client.watches().await?,
-        WatchesCommand::Resume { id } => client.resume_watch(id).await?,
-        WatchesCommand::Remove { id } => client.remove_watch(id).await?,
-    };
-    match command {
-        _ if context.json => output::json(&list)?,
-        WatchesCommand::Resume { id } => {
-            context.note(&format!("watch {id} is resumed; `dwcp watches` shows its state"))
-        }
-        WatchesCommand::Remove { id } => {
-            context.note(&format!("watch {id} removed; its destination stays as it is"))
-        }
-        WatchesCommand::List if list.watches.is_empty() => {
-            context.note("no watches: add one with `dwcp sync -a --watch --detach SRC/ PEER:DEST`");
-        }
-        WatchesCommand::List => output::result(&render(&list))?,
+    match arguments.command.unwrap_or(WatchesCommand::List) {
+        WatchesCommand::List => list(context, &client.watches().await?)?,
+        WatchesCommand::Resume { id } => resume(context, &client, id).await?,
+        WatchesCommand::Remove { id } => remove(context, &client, id).await?,
     }
     Ok(Code::Ok)
+}
+
+fn list(context: &Context, list: &WatchList) -> Result<(), CliError> {
+    if context.json {
+        return output::json(list);
+    }
+    if list.watches.is_empty() {
+        context.note("no watches: add one with `dwcp sync -a --watch --detach SRC/ PEER:DEST`");
+        return Ok(());
+    }
+    output::result(&render(list))
+}
+
+async fn resume(context: &Context, client: &Client, id: u64) -> Result<(), CliError> {
+    let list = client.resume_watch(id).await?;
+    if context.json {
+        return output::json(&list);
+    }
+    context.note(&format!("watch {id} is resumed; `dwcp watches` shows its state"));
+    Ok(())
+}
+
+async fn remove(context: &Context, client: &Client, id: u64) -> Result<(), CliError> {
+    let removal = match client.remove_watch(id).await {
+        Err(ClientError::Refused(problem)) if problem.kind == Problem::UNKNOWN_WATCH => {
+            Applied::unchanged(client.watches().await?)
+        }
+        result => Applied::changed(result?),
+    };
+    applied::report(context, &removal, &format!("There is no watch {id}"), |_| {
+        context.note(&format!("watch {id} removed; its destination stays as it is"));
+        Ok(())
+    })
 }
 
 fn render(list: &WatchList) -> String {

@@ -12,6 +12,7 @@ use dwcp_sys::roots::{JobRoot, Role};
 
 use super::earlier_runs;
 use super::route::Route;
+use crate::applied;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
@@ -56,8 +57,10 @@ pub(super) async fn store(
 ) -> Result<Code, CliError> {
     let request = &checked_request(request, plan)?;
     let client = context.client()?;
-    let watch = client.create_watch(request).await?;
-    if context.json { output::json(&watch) } else { output::result(&format!("{}\n", watch.id)) }?;
+    let stored = client.apply(async |client| client.create_watch(request).await).await?;
+    let watch = &stored.document;
+    // A script gets the ID of an existing watch too.
+    if context.json { output::json(&stored) } else { output::result(&format!("{}\n", watch.id)) }?;
     if watch.state == WatchState::Suspended {
         let reason = plain(watch.last_error.as_deref().unwrap_or_default());
         return Err(CliError::general(format!("watch {} is stored, but suspended: {reason}", watch.id))
@@ -69,7 +72,11 @@ pub(super) async fn store(
     if let Some(error) = watch.last_error.as_deref() {
         output::error(&format!("dwcp: warning: {}", plain(error)));
     }
-    context.note(&format!("watch {} runs in the node; `dwcp watches` shows its state", watch.id));
+    if stored.changed {
+        context.note(&format!("watch {} runs in the node; `dwcp watches` shows its state", watch.id));
+    } else {
+        applied::note_unchanged(context, &format!("Watch {} already has these options", watch.id));
+    }
     Ok(Code::Ok)
 }
 

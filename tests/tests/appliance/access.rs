@@ -64,7 +64,7 @@ fn a_new_export_peer_or_hook_widens_nothing() {
     lyon.export("later", "");
     assert!(rights(lyon, "first").is_empty());
     let mistyped = lyon.run("exports remove latre");
-    assert!(mistyped.stderr.contains("no export is called latre"), "{mistyped:?}");
+    assert!(mistyped.stderr.contains("There is no export latre"), "{mistyped:?}");
     lyon.export("payroll", "--peer first");
     lyon.ok("peers remove first");
     lyon.ok(&format!("{} --named-only", add_peer("first", 'c')));

@@ -22,6 +22,7 @@ mod pairing;
 mod path;
 mod prediction;
 mod programs;
+mod repeated_setup;
 mod replaced_peer;
 mod restore;
 mod resume_maps;

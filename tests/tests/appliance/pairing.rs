@@ -86,7 +86,7 @@ fn an_invitation_grants_its_export_and_nothing_else_until_it_is_revoked() {
 }
 
 #[test]
-fn an_expired_altered_or_repeated_invitation_fails_clearly() {
+fn an_expired_altered_or_used_invitation_fails_clearly() {
     let fleet = start(3);
     let [paris, lyon, tokyo] = &fleet[..] else { unreachable!() };
     let (_, expiring) = invite(lyon, "in", "--expires 1s");
@@ -116,7 +116,7 @@ fn an_expired_altered_or_repeated_invitation_fails_clearly() {
     paris.ok(&format!("peers accept {} {}", &invitation[..70], &invitation[70..]));
     lyon.restart();
     assert_fails(tokyo, &accept, 5, "another node has already accepted");
-    assert_fails(paris, &accept, 5, "this node has already accepted");
+    assert_eq!(paris.json(&accept)["changed"], false);
 
     // A node that has missed the response completes its side with the same invitation.
     paris.ok("peers remove lyon");

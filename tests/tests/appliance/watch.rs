@@ -120,7 +120,6 @@ fn a_stored_watch_survives_restarts_and_never_mirrors_a_lost_source() {
     pair.mirrors("true", "mirror");
 
     pair.must("dwcp watches remove 1");
-    pair.fails("dwcp watches remove 1", "no watch has this ID");
     pair.fails("dwcp sync -a --watch --detach missing/ b:incoming/", "No such file");
     pair.fails("dwcp sync -a --watch b:incoming/ source/", "needs a local source");
     pair.fails("dwcp sync -an --watch source/ b:incoming/", "--dry-run");

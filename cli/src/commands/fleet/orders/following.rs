@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use dwcp_api::client::{ClientError, OrderReports};
-use dwcp_api::{Order, OrderPartState, OrderState, Problem, Timestamp};
+use dwcp_api::{Applied, Order, OrderPartState, OrderState, Problem, Timestamp};
+use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
@@ -38,14 +39,40 @@ pub(super) async fn follow_named(
     show(context, id, Origin::Named, options, OnAbsence::Wait).await
 }
 
-/// Where the ID of an order comes from. An order that the user has named may not exist.
+/// Where the ID of an order comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
+pub(super) enum Origin {
+    /// The node has returned it for this command's request.
     Submitted,
+    /// The same, for a request that an earlier order may have fulfilled already.
+    Requested { changed: bool },
+    /// The user has named it, so the order may not exist.
     Named,
 }
 
-async fn show(
+impl Origin {
+    /// The JSON of an order. It has `changed` if the command can tell.
+    pub(super) fn document(self, order: &Order) -> impl Serialize {
+        #[derive(Serialize)]
+        #[serde(untagged)]
+        enum Document<'a> {
+            Plain(&'a Order),
+            Applied(Applied<&'a Order>),
+        }
+        match self {
+            Self::Requested { changed } => Document::Applied(Applied { document: order, changed }),
+            Self::Submitted | Self::Named => Document::Plain(order),
+        }
+    }
+
+    /// Whether the order is an earlier one, which the command's request has only repeated.
+    pub(super) fn is_repetition(self) -> bool {
+        self == Self::Requested { changed: false }
+    }
+}
+
+/// Like [`follow`], for an order of any origin.
+pub(super) async fn show(
     context: &Context,
     id: u64,
     origin: Origin,
@@ -55,7 +82,7 @@ async fn show(
     let OrderFollowing { succeed_at, max_wait, common: following } = options;
     let (client, mut interrupts) = (context.client()?, Interrupts::new()?);
     let source = client.order_reports(id, context.return_timeout());
-    let source = if origin == Origin::Submitted { source.tolerating_initial_outage() } else { source };
+    let source = if origin == Origin::Named { source } else { source.tolerating_initial_outage() };
     let (sender, mut reports) = mpsc::channel(1);
     tokio::spawn(read_reports(source, sender));
     let (mut display, mut cancelled) = (Display::new(context, following.progress), None);
@@ -123,7 +150,8 @@ async fn show(
     display.clear();
     let (order, verdict) = ended?;
     // The savings take a moment to arrive, which `--quiet` and JSON must not cost a script.
-    let prints_savings = verdict.is_none() && !display.is_json() && !context.json && !context.quiet;
+    let prints_savings =
+        verdict.is_none() && !origin.is_repetition() && !display.is_json() && !context.json && !context.quiet;
     let verdict = verdict.unwrap_or_else(|| Verdict {
         code: match cancelled {
             Some(code) if order.state == OrderState::Cancelled => code,
@@ -132,8 +160,8 @@ async fn show(
         text: text::outcome(&order),
     });
     let printed = match (display.is_json(), context.json) {
-        (true, _) => output::json_line(&order),
-        (false, true) => output::json(&order),
+        (true, _) => output::json_line(&origin.document(&order)),
+        (false, true) => output::json(&origin.document(&order)),
         (false, false) => print_outcome(context, &order, &verdict),
     };
     output::ignore_closed(printed)?;

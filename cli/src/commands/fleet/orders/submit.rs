@@ -4,13 +4,15 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use dwcp_abi::options::{COPY, Opt};
+use dwcp_api::client::Client;
 use dwcp_api::{OnMiss, Order, OrderRequest, SafeguardedOrderRequest, TransferOptions};
 use dwcp_rsync::{Origin, ResolvedOptions};
 
 use super::doubt::{refusal, submission_error};
-use super::following::follow;
+use super::following::{self, Origin as OrderOrigin};
 use super::waiting::OnAbsence;
 use super::{deadlines, entries, text};
+use crate::applied;
 use crate::arguments::{CopyOrder, CreateRelease, Delivery, FollowUp, OrderOptions, Replicate, Submission};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -179,13 +181,14 @@ async fn submit(
         "the order may still run. Repeat this command at this node with `--idempotency-key {key}`, which submits it \
          at most once; `dwcp orders --key {key}` shows it once it is recorded"
     );
-    let created = match request.to_release() {
+    let create = async |client: &Client| match request.to_release() {
         Ok(Some(release)) => client.create_release(&release, Some(&key)).await,
         // The daemon explains why a request is not valid.
         Ok(None) | Err(_) => client.create_safeguarded_order(request, Some(&key)).await,
     };
-    let order = created.map_err(|error| submission_error(error, &recovery))?;
-    show_submitted(context, &order, options.submission, OnAbsence::Wait).await
+    let created = client.apply(create).await.map_err(|error| submission_error(error, &recovery))?;
+    let origin = OrderOrigin::Requested { changed: created.changed };
+    show(context, &created.document, origin, options.submission, OnAbsence::Wait).await
 }
 
 /// Follows a new order, or prints its ID with `--detach`.
@@ -195,7 +198,19 @@ pub(crate) async fn show_submitted(
     submission: Submission,
     on_absence: OnAbsence,
 ) -> Result<Code, CliError> {
-    if super::waiting::is_return_to_stable(order, on_absence) {
+    show(context, order, OrderOrigin::Submitted, submission, on_absence).await
+}
+
+async fn show(
+    context: &Context,
+    order: &Order,
+    origin: OrderOrigin,
+    submission: Submission,
+    on_absence: OnAbsence,
+) -> Result<Code, CliError> {
+    if origin.is_repetition() {
+        applied::note_unchanged(context, &format!("Order {} already fulfils this request", order.id));
+    } else if super::waiting::is_return_to_stable(order, on_absence) {
         context.note(&format!("order {} has the stable release", order.id));
     } else {
         context.note(&text::accepted(order));
@@ -208,10 +223,10 @@ pub(crate) async fn show_submitted(
         context.note(&format!("  it stays in force {standing}; {next}"));
     }
     if !submission.detach {
-        return follow(context, order.id, submission.following, on_absence).await;
+        return following::show(context, order.id, origin, submission.following, on_absence).await;
     }
     if context.json {
-        output::json(order)?;
+        output::json(&origin.document(order))?;
     } else {
         output::result(&format!("{}\n", order.id))?;
         if let Some(notice) = text::release_notice(order) {
