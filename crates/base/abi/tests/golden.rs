@@ -365,6 +365,7 @@ fn setup() {
         peers: b"\x01\0p",
         privileged: true,
         has_hook: true,
+        append_only_s: 0,
     };
     let all = [
         Setup::Attach(attach),

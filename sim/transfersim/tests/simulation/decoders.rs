@@ -284,6 +284,7 @@ fn setup_messages() {
         peers: b"\x01\0b",
         privileged: true,
         has_hook: true,
+        append_only_s: 0,
     };
     let (fingerprint, pacing_bytes_per_s) = ([1; 32], 7);
     let peer = Peer { name: b"b", fingerprint, address: b"b:1", pacing_bytes_per_s, stay_connected: true };

@@ -1,12 +1,13 @@
 //! On-disk formats: the resume map of a [`partial`] file, the metadata of a stored [`version`], a job's pinned roots,
-//! the files of [`orders`], due [`hooks`], and the header of an [`encrypted`] file. Data on disk may be torn, foreign or
-//! forged, and is validated like a peer's input.
+//! the files of [`orders`], due [`hooks`], peers' [`schedules`], and the header of an [`encrypted`] file. Data on disk
+//! may be torn, foreign or forged, and is validated like a peer's input.
 mod encrypted;
 mod hooks;
 mod orders;
 mod partial;
 mod passes;
 mod pins;
+mod schedules;
 mod version;
 
 pub use encrypted::{
@@ -24,4 +25,5 @@ pub use partial::{
 };
 pub use passes::{PassRecord, RuleFileRecord};
 pub use pins::{PINS_MAGIC, PinRecord, PinnedLocation, PinnedMount, PinnedRoot};
+pub use schedules::{EXPECTED_SCHEDULE_EXTENSION, EXPECTED_SCHEDULES_DIRECTORY, ExpectedSchedule};
 pub use version::{VERSION_METADATA_BYTES_MAX, VersionMetadata};

@@ -55,7 +55,7 @@ pub use watch::{
 };
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
-pub const IPC_VERSION: u32 = 37;
+pub const IPC_VERSION: u32 = 38;
 
 /// The DSCP that marks the connections that the dataplane makes to its own host on behalf of peers. It is from the
 /// local-use pool (RFC 2474 §6). These connections belong to the dataplane's fully privileged user, so control needs

@@ -20,6 +20,8 @@ messages! {
         Sample(SamplePaths<'a>) = 4,
         /// As `Pin`, for paths that exceed the size of its field.
         PinMany(PinManyPaths<'a>) = 8,
+        /// Remember the mount points of a schedule's local roots, as its first run would. The job ID is ignored.
+        Remember(PinPaths<'a>) = 9,
     }
 }
 

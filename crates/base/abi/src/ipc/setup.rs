@@ -300,6 +300,8 @@ records! {
         pub privileged: bool,
         /// 1 = each complete upload needs a [`DueHook`](crate::disk::DueHook) before its sender gets the result.
         pub has_hook: bool,
+        /// Above 0, peers may only add snapshots, and none is removed before it has this age.
+        pub append_only_s: u64,
     }
 
     /// A listener whose connections are forwarded through the peer to a target.

@@ -161,6 +161,8 @@ kinds! {
     NotesIncomplete = 143, "notes_incomplete", Note;
     /// A site's disk differs from its release.
     ReleaseDiffers = 144, "release_differs", Note;
+    /// The job has made the snapshot that the path names, or would in a dry run.
+    Snapshot = 145, "snapshot", Note;
 }
 
 impl CauseKind {

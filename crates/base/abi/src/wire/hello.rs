@@ -119,6 +119,10 @@ pub const FEATURE_SIGNALLING: u64 = 1 << 52;
 /// keeps the lane on TCP.
 pub const FEATURE_RDMA: u64 = 2;
 
+/// Optional feature bit: this end accepts [`super::ListRecord::Snapshot`] and [`super::ListRecord::Schedule`]. A job with
+/// either is refused otherwise.
+pub const FEATURE_SNAPSHOTS: u64 = 1 << 54;
+
 /// Optional feature bit: this end accepts [`super::ListRecord::LongList`]. A job with such a list is refused otherwise.
 pub const FEATURE_LONG_LISTS: u64 = 1 << 55;
 

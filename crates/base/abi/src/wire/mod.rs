@@ -46,6 +46,7 @@ mod pattern;
 mod ranges;
 pub mod rdma;
 mod report;
+mod retention;
 mod rule_text;
 mod safeguards;
 mod schedule;
@@ -152,6 +153,9 @@ pub use report::{
     CONTENT_REPORT_BYTES_MAX, FileIdentity, ItemAction, ItemChange, ItemKind, REPORT_BYTES_MAX,
     REPORT_RECORD_BYTES_MAX, RemarkKind, ReportArrival, ReportContent, ReportFailure, ReportItem,
     ReportRecord, ReportRemark, ReportSummary,
+};
+pub use retention::{
+    FLAGS_AGAINST_SNAPSHOTS, KeepRule, Retention, ScheduledRun, SnapshotTerms, UTC_OFFSET_S_MAX,
 };
 pub use rule_text::{CVS_IGNORED, Modifier, Modifiers, RuleError, RuleKind, RuleText};
 pub use safeguards::{ROOT_CHANGED, Safeguards};

@@ -6,7 +6,7 @@
 //! *lists* are a sequence of [`ListRecord`]s. Short lists are part of the record, and
 //! longer ones travel as an [attachment](super::AttachmentMessage).
 pub use super::options::SyncFlag;
-use super::{LongListId, TreeOptions};
+use super::{LongListId, ScheduledRun, SnapshotTerms, TreeOptions};
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, messages, read_each, records};
 
 codes! {
@@ -153,6 +153,10 @@ messages! {
         DigestBytes(u64) = 11,
         /// The paths of all sources are in this long list. It needs [`SyncFlag::LongList`], and is never attached.
         LongList(LongListId) = 12,
+        /// The value of `--retain`. It is never attached.
+        Snapshot(SnapshotTerms<'a>) = 13,
+        /// The schedule that has started the job. It is never attached.
+        Schedule(ScheduledRun<'a>) = 14,
     }
 }
 
@@ -210,6 +214,13 @@ impl<'a> SyncOptions<'a> {
     pub fn long_list(&self) -> Option<LongListId> {
         let mut records = list_records(self.lists).map_while(Result::ok);
         records.find_map(|record| if let ListRecord::LongList(id) = record { Some(id) } else { None })
+    }
+
+    /// Whether the peer needs [`super::hello::FEATURE_SNAPSHOTS`].
+    #[must_use]
+    pub fn has_snapshot_records(&self) -> bool {
+        list_records(self.lists)
+            .any(|record| matches!(record, Ok(ListRecord::Snapshot(_) | ListRecord::Schedule(_))))
     }
 }
 

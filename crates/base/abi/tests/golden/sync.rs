@@ -80,6 +80,21 @@ fn long_list() {
 }
 
 #[test]
+fn snapshots_and_schedules() {
+    use dwcp_abi::wire::{ScheduledRun, SnapshotTerms};
+    let snapshot = ListRecord::Snapshot(SnapshotTerms { rules: b"daily=1", utc_offset_s: -2 });
+    let run = ListRecord::Schedule(ScheduledRun { name: b"n", success_within_s: 3 });
+    let expected = dwcp_abi::disk::ExpectedSchedule {
+        peer: b"p",
+        name: b"n",
+        destination: b"d",
+        succeeded_ms: 4,
+        overdue_ms: 5,
+    };
+    assert_golden("snapshots.txt", &format!("{}\n{}\n{}\n", hex(&snapshot), hex(&run), hex(&expected)));
+}
+
+#[test]
 fn report_details() {
     let mut text = String::new();
     for record in [

@@ -61,7 +61,19 @@ impl PathClient {
                 paths: LongBytes(paths.paths),
             })
         };
-        match self.request(&request)?.errno {
+        self.command(&request)
+    }
+
+    /// Asks the dataplane to remember the mount points of a schedule's local roots.
+    ///
+    /// # Errors
+    /// The system's error if the dataplane does not respond.
+    pub fn remember(&mut self, paths: PinPaths<'_>) -> io::Result<()> {
+        self.command(&PathRequest::Remember(paths))
+    }
+
+    fn command(&mut self, request: &PathRequest<'_>) -> io::Result<()> {
+        match self.request(request)?.errno {
             0 => Ok(()),
             errno => Err(io::Error::from_raw_os_error(errno.cast_signed())),
         }

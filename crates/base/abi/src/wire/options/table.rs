@@ -131,6 +131,10 @@ super::options! {
          at the destination directory; on a peer it must be in the same export";
     Suffix = value("suffix", "SUFFIX").orders(WRITING),
         "Suffix of backups [default: ~, or none with --backup-dir]";
+    Retain = value("retain", "RULES")
+        .no_watch("cannot be combined with --retain; `dwcp schedules add` makes snapshots at intervals"),
+        "Add a dated snapshot to the destination, and then keep only those that RULES select, as in \
+         daily=14,weekly=8,monthly=12; the other rules are last, hourly and yearly. Implies -a and --numeric-ids";
     LinkDest = value("link-dest", "DIR").orders(SKIPPING),
         "Hard-link files that DIR at the receiver has unchanged. A relative DIR starts at the destination. Repeatable";
     CompareDest = value("compare-dest", "DIR"), extra(39), "Like --link-dest, but leave those files out";
