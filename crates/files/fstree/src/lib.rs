@@ -23,6 +23,7 @@ mod receive;
 mod report;
 mod run_cache;
 mod same_file;
+pub mod snapshots;
 mod source;
 mod spill;
 mod storage;
@@ -34,6 +35,7 @@ mod volume_index;
 mod window;
 
 pub use changes::Changes;
+pub use destination::removal::{remove_contents, remove_entry};
 pub use destination::target::Root;
 pub use error::refusal;
 pub use error::{Failure, TreeError};

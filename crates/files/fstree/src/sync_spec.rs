@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use dwcp_abi::ipc::strings;
 use dwcp_abi::wire::{
-    LINK_DEST_MAX, ListRecord, ModeChange, SyncFlag, SyncFlags, SyncOptions, list_records, mode_changes,
+    LINK_DEST_MAX, ListRecord, ModeChange, Retention, ScheduledRun, SnapshotTerms, SyncFlag, SyncFlags,
+    SyncOptions, UTC_OFFSET_S_MAX, list_records, mode_changes,
 };
 
 use crate::long_list::LongList;
@@ -27,6 +28,27 @@ pub struct SyncSpec {
     pub lists: Vec<u8>,
     /// The listed paths, if they are too many for `lists`.
     pub long_list: Option<Arc<LongList>>,
+    pub(crate) snapshot: Option<Terms>,
+    /// Only a snapshot's receiver sets this field and the next one. `--fake-super` leaves symbolic links as they are.
+    pub(crate) keeps_real_symlinks: bool,
+    /// `--delete` also cleans the directories that only lead to the sources.
+    pub(crate) deletes_everywhere: bool,
+}
+
+/// The validated form of [`SnapshotTerms`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Terms {
+    pub(crate) retention: Retention,
+    pub(crate) utc_offset_s: i32,
+}
+
+impl Terms {
+    fn parse(terms: SnapshotTerms<'_>) -> Result<Self, String> {
+        let retention =
+            String::from_utf8_lossy(terms.rules).parse().map_err(|why| format!("--retain: {why}"))?;
+        let limit = i64::from(UTC_OFFSET_S_MAX);
+        Ok(Self { retention, utc_offset_s: terms.utc_offset_s.clamp(-limit, limit) as i32 })
+    }
 }
 
 impl Default for SyncSpec {
@@ -42,6 +64,9 @@ impl Default for SyncSpec {
             link_dest: Vec::new(),
             lists: Vec::new(),
             long_list: None,
+            snapshot: None,
+            keeps_real_symlinks: false,
+            deletes_everywhere: false,
         }
     }
 }
@@ -59,6 +84,8 @@ impl SyncSpec {
             strings(options.link_dest).map(|path| path.map(<[u8]>::to_vec)).collect();
         let link_dest = link_dest.ok().filter(|paths| paths.len() <= LINK_DEST_MAX);
         let chmod: Result<_, _> = mode_changes(options.chmod).collect();
+        let snapshot = list_records(options.lists)
+            .find_map(|record| if let Ok(ListRecord::Snapshot(terms)) = record { Some(terms) } else { None });
         Ok(Self {
             flags: options.flags,
             modify_window_s: u64::try_from(options.modify_window_s).ok(),
@@ -69,8 +96,22 @@ impl SyncSpec {
             chmod: chmod.map_err(|error| format!("--chmod: {error}"))?,
             link_dest: link_dest.ok_or(format!("--link-dest must be at most {LINK_DEST_MAX} paths"))?,
             lists: options.lists.to_vec(),
-            long_list: None,
+            snapshot: snapshot.map(Terms::parse).transpose()?,
+            ..Self::default()
         })
+    }
+
+    /// Whether the job has `--retain`.
+    #[must_use]
+    pub fn makes_snapshot(&self) -> bool {
+        self.snapshot.is_some()
+    }
+
+    /// The schedule that has started the job.
+    #[must_use]
+    pub fn schedule(&self) -> Option<ScheduledRun<'_>> {
+        self.records()
+            .find_map(|record| if let ListRecord::Schedule(run) = record { Some(run) } else { None })
     }
 
     /// Whether a flag is set.

@@ -18,11 +18,11 @@ use std::time::UNIX_EPOCH;
 
 use dwcp_abi::disk::RULE_MAGIC;
 use dwcp_abi::wire::{ErrorCode, check_name};
-use dwcp_fstree::{ExportDirectory, Root};
+use dwcp_fstree::{ExportDirectory, Root, remove_contents, remove_entry};
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, renameat};
-use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, futimens, mkdirat};
+use nix::sys::stat::{Mode, futimens, mkdirat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, fsync, unlinkat};
 
@@ -119,10 +119,10 @@ impl Pool {
             return Err(not_a_copy(name));
         }
         let remove = || {
-            remove_entry(&directory, MANIFEST.as_bytes(), 0)?;
+            remove_entry(&directory, MANIFEST.as_bytes())?;
             fsync(&directory)?;
-            remove_contents(&directory, RULE, 0)?;
-            remove_entry(&directory, RULE.as_bytes(), 0)?;
+            remove_contents(&directory, RULE)?;
+            remove_entry(&directory, RULE.as_bytes())?;
             unlinkat(&*self.0, name, UnlinkatFlags::RemoveDir)?;
             self.sync()
         };
@@ -284,43 +284,13 @@ fn open_file(directory: impl AsFd, name: &str) -> Result<File, Errno> {
 
 /// Writes a file atomically and durably.
 fn replace(directory: &OwnedFd, name: &str, write: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
-    remove_entry(directory, TEMPORARY.as_bytes(), 0)?;
+    remove_entry(directory, TEMPORARY.as_bytes())?;
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
     let file = File::from(openat(directory, TEMPORARY, flags, Mode::S_IRUSR | Mode::S_IWUSR)?);
     write(&file)?;
     file.sync_all()?;
     renameat(directory, TEMPORARY, directory, name)?;
     Ok(fsync(directory)?)
-}
-
-/// Removes everything in a directory except the entry `spared`. An entry that cannot be removed does not stop the others.
-fn remove_contents(directory: &OwnedFd, spared: &str, depth: usize) -> Result<(), Errno> {
-    let mut result = Ok(());
-    for entry in Dir::openat(directory, c".", DIRECTORY, Mode::empty())?.iter() {
-        let entry = entry?;
-        let name = entry.file_name().to_bytes();
-        if !matches!(name, b"." | b"..") && name != spared.as_bytes() {
-            result = result.and(remove_entry(directory, name, depth));
-        }
-    }
-    result
-}
-
-/// Removes a file or tree. rmdir(2) fails with `EBUSY` on a mount point, so no other file system is entered.
-pub(crate) fn remove_entry(parent: &OwnedFd, name: &[u8], depth: usize) -> Result<(), Errno> {
-    match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
-        Err(Errno::EISDIR) => {}
-        Err(Errno::ENOENT) => return Ok(()),
-        other => return other,
-    }
-    match unlinkat(parent, name, UnlinkatFlags::RemoveDir) {
-        Err(Errno::ENOTEMPTY | Errno::EEXIST) if depth < DEPTH_MAX => {}
-        other => return other,
-    }
-    // A data set may contain read-only directories. If the mode cannot be changed, the next call reports the cause.
-    let _changed = fchmodat(parent, name, Mode::S_IRWXU, FchmodatFlags::NoFollowSymlink);
-    remove_contents(&openat(parent, name, DIRECTORY, Mode::empty())?, "", depth + 1)?;
-    unlinkat(parent, name, UnlinkatFlags::RemoveDir)
 }
 
 fn failure(error: impl Into<io::Error>, action: &str, name: &str) -> Error {
@@ -339,5 +309,3 @@ const MANIFEST: &str = "manifest";
 const TEMPORARY: &str = ".dwcp-new";
 const DIRECTORY: OFlag = OFlag::O_DIRECTORY.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
 const COPIES_MAX: usize = 65_536;
-/// The deepest tree of a manifest, below `data`.
-const DEPTH_MAX: usize = dwcp_abi::wire::COMPONENTS_MAX + 1;

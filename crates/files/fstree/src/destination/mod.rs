@@ -10,6 +10,7 @@ mod listed_names;
 pub(crate) mod listing;
 pub(crate) mod orphans;
 pub(crate) mod probe;
+pub(crate) mod removal;
 pub(crate) mod running;
 pub(crate) mod short_names;
 pub(crate) mod stale_cleanup;

@@ -107,7 +107,7 @@ impl Root {
         checked.map_err(|errno| refusal(errno, "replace it", name))
     }
 
-    fn export(&self) -> Option<&ExportDirectory> {
+    pub(crate) fn export(&self) -> Option<&ExportDirectory> {
         match self {
             Self::Export { directory, .. } => Some(directory),
             Self::Local { .. } | Self::Restricted { .. } => None,
@@ -376,9 +376,13 @@ impl Destination {
         Ok(self.inside.insert(inside))
     }
 
-    /// Whether the directory that holds the destination exists.
-    pub(crate) fn has_parent(&self) -> bool {
-        self.inside.is_some() || self.last_component().is_ok()
+    /// Fails unless the directory that holds the destination exists.
+    pub(crate) fn check_parent(&self) -> Result<(), TreeError> {
+        if self.inside.is_some() || self.last_component().is_ok() {
+            return Ok(());
+        }
+        let text = "its parent directory does not exist; create it, or add --mkpath";
+        Err(crate::error::refused(dwcp_outcome::CauseKind::MissingParent, b"destination", text))
     }
 
     /// The last existing directory on the destination's path, opened with `O_PATH`.

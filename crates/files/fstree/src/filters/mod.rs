@@ -102,6 +102,8 @@ impl Filters {
                 ListRecord::Selection(_)
                 | ListRecord::Path(_)
                 | ListRecord::LongList(_)
+                | ListRecord::Snapshot(_)
+                | ListRecord::Schedule(_)
                 | ListRecord::Source(_)
                 | ListRecord::DigestBytes(_)
                 | ListRecord::TempDir(_)

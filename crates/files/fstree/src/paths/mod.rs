@@ -4,5 +4,6 @@ pub(crate) mod export;
 pub(crate) mod inode_search;
 pub(crate) mod regular;
 pub(crate) mod selection;
+pub(crate) mod snapshot_records;
 pub(crate) mod temp_name;
 pub(crate) mod unsafe_link;

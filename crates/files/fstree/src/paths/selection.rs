@@ -259,6 +259,8 @@ fn read_lists(lists: &[u8], sources: usize, index: impl Fn(u16) -> u16) -> Resul
             ListRecord::Rule(_)
             | ListRecord::RuleText(_)
             | ListRecord::Source(_)
+            | ListRecord::Snapshot(_)
+            | ListRecord::Schedule(_)
             | ListRecord::DigestBytes(_)
             | ListRecord::TempDir(_)
             | ListRecord::UserMap(_)

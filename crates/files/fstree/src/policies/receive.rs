@@ -137,6 +137,8 @@ pub(crate) struct MetadataPolicy {
     pub(crate) assumes_privilege: bool,
     /// The owner, the group, these bits and the type go into the attributes of `--fake-super`.
     pub(crate) is_faked: bool,
+    /// With `is_faked`: symbolic links stay real ones, which have no attributes and so lose their owners.
+    pub(crate) keeps_real_symlinks: bool,
     /// The sender attaches no names of users and groups.
     pub(crate) numeric_ids: bool,
     pub(crate) hard_links: bool,
@@ -231,6 +233,8 @@ pub(crate) struct DeletionPolicy {
     /// Mount points inside the named directories stay, and that is no failure.
     pub(crate) stays_on_file_systems: bool,
     pub(crate) ignores_errors: bool,
+    /// The destination belongs to this job alone, so the directories that only lead to sources are cleaned too.
+    pub(crate) is_everywhere: bool,
     /// If more entries than this would be deleted, none is.
     pub(crate) limit: Option<u64>,
     /// The limit is what a watch has left of its `--max-delete`.

@@ -53,6 +53,7 @@ impl Receiver {
         failures.causes.iter().for_each(|cause| ledger.report_failure(cause));
         ledger.close_report(errors);
         Ok(Totals {
+            errors,
             failed_at_end: failures.count,
             failures: failures.kept,
             ..std::mem::take(&mut ledger.totals)

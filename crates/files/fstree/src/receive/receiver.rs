@@ -76,7 +76,9 @@ pub struct Totals {
     pub skipped: u64,
     /// Entries that failed in any call.
     pub failed: u64,
-    /// The number of those that failed in [`Receiver::finish`].
+    /// The failures that are errors. A vanished or skipped entry is none.
+    pub errors: u64,
+    /// The number of entries that failed in [`Receiver::finish`].
     pub failed_at_end: u64,
     /// The first 100 failures of [`Receiver::finish`].
     pub failures: Vec<Failure>,

@@ -3,7 +3,6 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use dwcp_abi::wire::{Change, Entry, EntryHeader, EntryKind, ErrorCode};
-use dwcp_outcome::CauseKind;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::sys::stat::{FileStat, fstat};
@@ -109,9 +108,8 @@ impl Tree {
         {
             destination.claim_since(since);
         }
-        if paths.needs_parent && !destination.has_parent() {
-            let text = "its parent directory does not exist; create it, or add --mkpath";
-            return Err(refused(CauseKind::MissingParent, b"destination", text));
+        if paths.needs_parent {
+            destination.check_parent()?;
         }
         let kept_parents = paths.kept_parents.map(Arc::new);
         if paths.follows_directory_links {

@@ -89,6 +89,12 @@ pub(crate) fn resolve(
             command(&export.name, access)
         ));
     }
+    if !is_own && matches!(operation, Operation::Write) && export.append_only.is_some() {
+        return refuse(format!(
+            "the export {} is append-only, and accepts only `dwcp send --retain`",
+            export.name
+        ));
+    }
     if relative.split(|&byte| byte == b'/').any(|name| name == b"..") {
         return refuse("the path of an order must not contain `..`".into());
     }

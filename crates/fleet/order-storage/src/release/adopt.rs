@@ -3,6 +3,7 @@
 use std::os::fd::OwnedFd;
 
 use dwcp_abi::disk::ReleaseRecord;
+use dwcp_fstree::remove_entry;
 use nix::errno::Errno;
 use nix::fcntl::RenameFlags;
 use nix::sys::stat::{Mode, mkdirat};
@@ -13,7 +14,6 @@ use super::layout::{Tag, tag_of};
 use super::slots::Slot;
 use crate::codec::half;
 use crate::error::Error;
-use crate::pool::remove_entry;
 
 impl Release {
     /// Makes a kept release the order's hidden tree. It remains a kept release if the order is cancelled.
@@ -81,7 +81,7 @@ impl Release {
 
     fn remove_marker(&self, parent: &OwnedFd, slot: &Slot) -> Result<(), Error> {
         let Some(inode) = slot.marked else { return Ok(()) };
-        let removed = remove_entry(parent, &self.layout.marker(slot.tag, inode), 0);
+        let removed = remove_entry(parent, &self.layout.marker(slot.tag, inode));
         removed.and_then(|()| fsync(parent)).map_err(|errno| self.layout.failure(errno))
     }
 

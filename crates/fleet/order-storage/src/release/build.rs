@@ -5,7 +5,7 @@ use std::path::Path;
 
 use dwcp_abi::disk::ReleaseRecord;
 use dwcp_abi::wire::TreeOptions;
-use dwcp_fstree::{BackupDir, Escaped, Root, Side};
+use dwcp_fstree::{BackupDir, Escaped, Root, Side, remove_entry};
 use nix::errno::Errno;
 use nix::sys::stat::SFlag;
 
@@ -19,7 +19,6 @@ use super::walk::{Visited, open_file};
 use crate::error::Error;
 use crate::holder::ManifestId;
 use crate::manifest::Manifest;
-use crate::pool::remove_entry;
 
 /// How a receiver starts.
 pub(crate) struct Start {
@@ -279,7 +278,7 @@ impl Release {
         if slots
             .own
             .marked
-            .is_some_and(|inode| remove_entry(&parent, &self.layout.marker(self.tag, inode), 0).is_err())
+            .is_some_and(|inode| remove_entry(&parent, &self.layout.marker(self.tag, inode)).is_err())
         {
             return;
         }

@@ -28,7 +28,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
 use dwcp_abi::wire::{ErrorCode, check_name};
-use dwcp_fstree::Root;
+use dwcp_fstree::{Root, remove_entry};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, RenameFlags, openat, renameat2};
 use nix::sys::stat::Mode;
@@ -44,7 +44,6 @@ use self::replaced::SavedNames;
 use self::slots::Slots;
 use crate::error::Error;
 use crate::lock;
-use crate::pool::remove_entry;
 
 /// The parameters of a [`Release`].
 #[derive(Debug)]
@@ -136,7 +135,7 @@ impl Release {
             renameat2(&parent, &names[0][..], &parent, &names[1][..], RenameFlags::RENAME_EXCHANGE)
         });
         for name in &names {
-            if let Err(errno) = remove_entry(&parent, name.as_bytes(), 0) {
+            if let Err(errno) = remove_entry(&parent, name.as_bytes()) {
                 tracing::debug!(%errno, "cannot remove the file of a probe");
             }
         }

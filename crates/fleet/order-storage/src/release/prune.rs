@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
 
-use dwcp_fstree::{Escaped, is_temporary};
+use dwcp_fstree::{Escaped, is_temporary, remove_entry};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, renameat};
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstatat};
@@ -16,7 +16,6 @@ use super::slots::{Slot, Slots};
 use super::walk::{walk, walk_removing_empty};
 use super::{Release, SwitchSpec};
 use crate::error::Error;
-use crate::pool::remove_entry;
 
 impl Release {
     /// Removes the earlier releases that `spec` does not keep, and returns a warning if that fails. A receiver runs the
@@ -39,7 +38,7 @@ impl Release {
                 let removed = match entry.kind {
                     Kind::Marker(_) | Kind::Tree if is_kept => continue,
                     Kind::Marker(_) if slot.tag == self.tag => continue,
-                    Kind::Marker(_) | Kind::Unused => remove_entry(parent, &entry.name, 0),
+                    Kind::Marker(_) | Kind::Unused => remove_entry(parent, &entry.name),
                     Kind::Tree => self.remove_tree(parent, slot),
                     Kind::Discarded => self.remove_delivered(parent, slot, &entry.name),
                 };
@@ -73,7 +72,7 @@ impl Release {
         if may_have_site_data {
             self.remove_delivered(parent, slot, &name)
         } else {
-            remove_entry(parent, &name, 0)
+            remove_entry(parent, &name)
         }
     }
 

@@ -21,6 +21,7 @@ use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, Failure, Failures, TreeError};
 use crate::filters::DirectoryRules;
 use crate::metadata::kind_of;
+use crate::paths::snapshot_records::{SNAPSHOT_RECORDS, has_snapshot_records};
 use crate::paths::temp_name::split;
 use crate::plan::Boundary;
 use crate::receive::context::Context;
@@ -74,6 +75,9 @@ impl Deletion {
         let before = failures.count;
         if !cx.sent.close() {
             failures.push(lost_names("nothing is deleted"));
+        }
+        if would_delete_snapshots(cx) {
+            failures.push(EntryError::new(ErrorCode::Forbidden, b"destination", HAS_SNAPSHOTS).of(b"", None));
         }
         if let Err(error) = placer.planned.begin() {
             failures.push(unrecorded(&error));
@@ -239,7 +243,7 @@ impl Deletion {
         while let Some(batch) = dir_metadata_list.next_batch() {
             let paths = batch
                 .iter()
-                .filter(|record| record.header.flags & FLAG_MOUNTED == 0)
+                .filter(|record| plan.deletion.is_everywhere || record.header.flags & FLAG_MOUNTED == 0)
                 .map(|record| &record.path[..]);
             // The names of a directory that the sender could not read completely would look removed.
             search.directories(
@@ -255,7 +259,7 @@ impl Deletion {
                 search.missing(path);
             }
         }
-        if !is_root_listed && (delete_mode.is_none() || sent.root) {
+        if !is_root_listed && (delete_mode.is_none() || sent.root || plan.deletion.is_everywhere) {
             search.directories(vec![b""]);
         }
     }
@@ -317,6 +321,14 @@ impl Deletion {
     }
 }
 
+/// Whether a mirror meets a series of snapshots, and is not itself the copy of one. Its user has forgotten `--retain`.
+fn would_delete_snapshots(cx: &Context) -> bool {
+    cx.plan.deletion.extraneous
+        && cx.sent.root
+        && !cx.sent.contains(SNAPSHOT_RECORDS.as_bytes())
+        && cx.tree.destination.opened().is_some_and(|root| has_snapshot_records(&**root))
+}
+
 fn has_failed(cx: &Context, placer: &Placer) -> bool {
     cx.ledger.errors_against_deletion(0) > 0 || placer.dir_metadata_list.dropped > 0
 }
@@ -356,4 +368,6 @@ fn unrecorded(error: &std::io::Error) -> Failure {
     EntryError::new(ErrorCode::Io, b"destination", &text).with_errno(error.raw_os_error()).of(b"", None)
 }
 
+const HAS_SNAPSHOTS: &str = "nothing is deleted, because it holds snapshots; add --retain to make another one, or remove \
+    its directory .dwcp-snapshots to give them up";
 const MISSING_BYTES_MAX: usize = 2 * dwcp_abi::wire::LISTS_BYTES_MAX;

@@ -132,6 +132,7 @@ pub(super) fn stored_entry(
         EntryKind::HardLink | EntryKind::Failed | EntryKind::StreamEnd => return Ok(None),
         EntryKind::Directory | EntryKind::DirectoryFinal => S_IFDIR,
         EntryKind::InlineFile | EntryKind::Patched | EntryKind::Offered | EntryKind::Object => S_IFREG,
+        EntryKind::Symlink if cx.plan.metadata.keeps_real_symlinks => return Ok(None),
         EntryKind::Symlink => S_IFLNK,
         EntryKind::Special => {
             let node = special::admit(&cx.plan, entry)?;

@@ -115,7 +115,9 @@ impl Decider {
         } else {
             writer.write_and_count(cx, entry, sole)
         }?;
-        if cx.plan.space.freeing.is_some() {
+        // The names of a node are joined like placeholders, which a real symbolic link is not.
+        let stays_apart = cx.plan.metadata.keeps_real_symlinks && entry.header.kind == EntryKind::Symlink;
+        if cx.plan.space.freeing.is_some() || stays_apart {
             return Ok(outcome);
         }
         Ok(outcome.and_then(|outcome| writer.links.defer_node_link(cx, entry).map(|()| outcome)))
