@@ -75,6 +75,7 @@ mod rights;
 mod rollout;
 mod roster;
 mod safeguards;
+mod schedule;
 mod schema;
 mod selector;
 mod stats;
@@ -163,7 +164,7 @@ pub use node::{
 };
 pub use pairing::{
     ClusterInvitationQuery, ClusterInvitationTerms, InvitationText, Pairing, PairingRequest, PeerInvitation,
-    PeerInvitationList, PeerInvitationRequest, PeerInvitationState, RequestedExport,
+    PeerInvitationList, PeerInvitationQuery, PeerInvitationRequest, PeerInvitationState, RequestedExport,
 };
 pub use path_text::{PATH_BYTES_MAX, PathText, PathTextError, STREAM_PATH, needs_escape};
 pub use peers::network_path::{NetworkPath, PathFault, PathRoute, PathState};
@@ -187,6 +188,7 @@ pub use roster::{
     ClusterRosterMember, OwnerKeySecret,
 };
 pub use safeguards::{RuleFile, SafeguardedRequest, Safeguards};
+pub use schedule::{IncomingSchedule, RunState, Schedule, ScheduleList, ScheduleRun};
 pub use schema::{Document, SchemaName};
 pub use selector::{CodecRequest, CodecSelection, SelectorHealth};
 pub use stats::{
@@ -195,7 +197,8 @@ pub use stats::{
 };
 pub use status::{CoreStatus, DataplaneStatus, Feature, FeatureState, Mode, PeersTotal, Status};
 pub use sync::{
-    RuleAction, SyncExtraFlag, SyncFlag, SyncOptions, SyncRule, WatchMark, chmod_grants_set_id, rule_syntax,
+    RuleAction, ScheduleMark, SyncExtraFlag, SyncFlag, SyncOptions, SyncRule, WatchMark, chmod_grants_set_id,
+    rule_syntax,
 };
 pub use timestamp::{Timestamp, TimestampError};
 pub use transfer::{

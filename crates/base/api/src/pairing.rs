@@ -33,6 +33,17 @@ pub struct PeerInvitationRequest {
     pub expires_in_seconds: Option<u64>,
 }
 
+/// Query of `POST /api/v1/dwcp/invitations`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
+#[non_exhaustive]
+pub struct PeerInvitationQuery {
+    /// Makes the export append-only: the invited node may add and read snapshots, which stay at least this long.
+    pub append_only_seconds: Option<u64>,
+}
+
 /// An invitation that this node has issued.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -159,6 +159,16 @@ pub const CLUSTER_INVITATION_TERMS: &str = "/api/v1/dwcp/cluster/invitation-term
 pub const CONFIRMATIONS: &str = "/api/v1/dwcp/confirmations";
 /// Route pattern that accepts one such change (POST).
 pub const CONFIRMATION_PATTERN: &str = "/api/v1/dwcp/confirmations/{token}";
+/// The schedules of this node, and those of its peers that send to it.
+pub const SCHEDULES: &str = "/api/v1/dwcp/schedules";
+/// Route pattern of one schedule.
+pub const SCHEDULE_PATTERN: &str = "/api/v1/dwcp/schedules/{name}";
+/// Route pattern that starts a run (POST).
+pub const SCHEDULE_RUN_PATTERN: &str = "/api/v1/dwcp/schedules/{name}/run";
+/// Route pattern that pauses a schedule (POST).
+pub const SCHEDULE_PAUSE_PATTERN: &str = "/api/v1/dwcp/schedules/{name}/pause";
+/// Route pattern that resumes a schedule (POST).
+pub const SCHEDULE_RESUME_PATTERN: &str = "/api/v1/dwcp/schedules/{name}/resume";
 /// The stored watches.
 pub const WATCHES: &str = "/api/v1/dwcp/watches";
 /// Route pattern of one stored watch.
@@ -319,6 +329,7 @@ const NEWER: &[&str] = &[
     ACCESS,
     TRANSFER_QUOTE,
     TRANSFER_LISTS,
+    SCHEDULES,
     CLUSTER_ROSTER,
     CLUSTER_INVITATIONS,
     CLUSTER_CONTACT,

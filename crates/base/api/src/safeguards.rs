@@ -1,5 +1,6 @@
 //! Options that protect the receiver's existing data, and the transfer request that carries them. These options are not
 //! part of [`TransferOptions`], because older clients reject unknown fields in that type.
+use dwcp_abi::wire::{FLAGS_AGAINST_SNAPSHOTS, Retention};
 use serde::{Deserialize, Serialize};
 
 use crate::{Direction, PathText, SyncExtraFlag, SyncFlag, SyncOptions, TransferOptions, TransferRequest};
@@ -196,7 +197,33 @@ impl SafeguardedRequest {
         ];
         match conflicts.into_iter().find(|(applies, _)| *applies) {
             Some((_, text)) => Err(text.to_owned()),
-            None => sync.check_values(),
+            None => sync.check_values().and_then(|()| self.check_snapshot()),
+        }
+    }
+
+    fn check_snapshot(&self) -> Result<(), String> {
+        let Self { sync, options, safeguards, .. } = self;
+        if sync.retain.is_empty() {
+            return Ok(());
+        }
+        sync.retain.parse::<Retention>().map_err(|why| format!("--retain: {why}"))?;
+        let flags =
+            FLAGS_AGAINST_SNAPSHOTS.map(|(flag, option)| (sync.wire_flags().any(|set| set == flag), option));
+        let others = [
+            (safeguards.backup_dir.is_some(), "--backup-dir"),
+            (safeguards.max_delete.is_some(), "--max-delete"),
+            (options.delete, "--delete"),
+            (!sync.link_dest.is_empty(), "--link-dest or --copy-dest"),
+            (sync.temp_dir.is_some(), "--temp-dir"),
+            (sync.watch.is_some(), "--watch"),
+            (!options.skip_unchanged && !options.checksum, "--ignore-times"),
+        ];
+        match flags.into_iter().chain(others).find(|(is_set, _)| *is_set) {
+            Some((_, option)) => Err(format!(
+                "--retain cannot be combined with {option}, because each run builds a new, whole tree that shares its \
+                 unchanged files with the last one; omit {option}"
+            )),
+            None => Ok(()),
         }
     }
 }

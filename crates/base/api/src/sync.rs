@@ -78,6 +78,27 @@ pub struct SyncOptions {
     /// Set if the transfer is a batch of a watch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watch: Option<WatchMark>,
+    /// Adds a dated snapshot to the destination, and then keeps those that these rules select, such as
+    /// `daily=14,weekly=8`. It needs `options.skip_unchanged` or `options.checksum`, and nodes newer than 0.6.0.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub retain: String,
+    /// The offset from UTC of the time zone whose days and months `retain` counts. The default is 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retain_utc_offset_seconds: Option<i32>,
+    /// Set if the transfer is the run of a schedule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<ScheduleMark>,
+}
+
+/// Marks a send as the run of a schedule. Its receiver reports the schedule as overdue if no later run succeeds in time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ScheduleMark {
+    /// The name of the schedule, of at most 64 bytes.
+    pub name: String,
+    /// The time within which the next run must succeed.
+    pub success_within_seconds: u64,
 }
 
 /// Marks a send as a batch of a watch. The receiver refuses it if the destination is not the one that earlier batches
@@ -187,6 +208,12 @@ impl SyncOptions {
         self.extra_flags.contains(&flag)
     }
 
+    /// The flags of both lists, as they travel.
+    pub fn wire_flags(&self) -> impl Iterator<Item = wire::SyncFlag> {
+        let basic = self.flags.iter().map(|flag| wire::SyncFlag::from(*flag));
+        basic.chain(self.extra_flags.iter().map(|flag| wire::SyncFlag::from(*flag)))
+    }
+
     /// Whether only listed paths are sent.
     #[must_use]
     pub fn has_paths(&self) -> bool {
@@ -215,6 +242,9 @@ impl SyncOptions {
         }
         if let Some(error) = mode_changes(self.chmod.as_bytes()).find_map(Result::err) {
             return Err(format!("--chmod: {error}"));
+        }
+        if self.schedule.as_ref().is_some_and(|mark| !(1..=64).contains(&mark.name.len())) {
+            return Err("sync.schedule.name must have 1 to 64 bytes".to_owned());
         }
         if self.link_dest.len() > LINK_DEST_MAX {
             return Err(format!(

@@ -30,6 +30,18 @@ impl LocalClock {
         Self { now_ms, zone: TimeZone::UTC }
     }
 
+    pub(crate) fn in_zone(now_ms: u64, zone: TimeZone) -> Self {
+        Self { now_ms, zone }
+    }
+
+    /// The zone's present offset from UTC.
+    #[must_use]
+    pub fn utc_offset_s(&self) -> i32 {
+        self.zone
+            .to_offset(Timestamp::from_millisecond(self.now_ms.cast_signed()).unwrap_or_default())
+            .seconds()
+    }
+
     /// Parses a deadline into milliseconds since the Unix epoch. A time of day or a weekday means its next occurrence,
     /// and a day without a time means its start.
     ///
@@ -92,6 +104,22 @@ impl LocalClock {
         ago_ms
             .map(Duration::from_millis)
             .ok_or_else(|| format!("is not in the past; it is now {}", self.show(self.now_ms)))
+    }
+
+    /// As [`Self::parse_since`], but returns the time itself. A day without a time means its end.
+    ///
+    /// # Errors
+    /// As for [`Self::parse_since`].
+    pub fn parse_until(&self, text: &str) -> Result<u64, String> {
+        let start_ms = self.now_ms.saturating_sub(self.parse_since(text)?.as_millis() as u64);
+        let Some(Spelling { day: Some(_), time: None, offset }) =
+            Spelling::parse(&text.trim().to_ascii_lowercase())
+        else {
+            return Ok(start_ms);
+        };
+        // Daylight saving changes the length of a day, so the calendar must find the next one.
+        let next_day = self.at(start_ms).resolve(&Spelling { day: Some(Day::Tomorrow), time: None, offset });
+        Ok(next_day.and_then(|at_ms| u64::try_from(at_ms - 1).ok()).unwrap_or(start_ms))
     }
 
     /// Formats a time in the local time zone, such as `2026-12-27 06:00:00 +01:00`.
@@ -208,7 +236,7 @@ fn parse_date(word: &str) -> Option<Date> {
 }
 
 /// Parses `6:00`, `06:00:30.5`, `6am` or `6:30pm`. A bare number could be an hour or a duration, and is refused.
-fn parse_time(word: &str) -> Option<Time> {
+pub(crate) fn parse_time(word: &str) -> Option<Time> {
     let word = match word {
         "noon" => "12:00",
         "midnight" => "00:00",

@@ -115,6 +115,7 @@ impl Default for Config {
             guard: Guard { mode: GuardMode::Off, source_rate: 200, total_rate: 5000 },
             peers: Vec::new(),
             exports: Vec::new(),
+            schedules: Vec::new(),
         }
     }
 }
@@ -180,6 +181,7 @@ impl Default for Export {
             pool: None,
             hook: PathBuf::new(),
             hook_timeout: None,
+            append_only: None,
         }
     }
 }

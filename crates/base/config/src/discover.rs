@@ -183,8 +183,8 @@ pub fn parse_with_warnings(text: &str, name: &str) -> Result<Loaded, Diagnostics
 }
 
 /// Like [`parse`], for a text that a newer version may have written. Unknown keys and values are skipped and returned
-/// separately. An export with an unknown key or value is dropped entirely, because that setting may have restricted
-/// access to it.
+/// separately. An export or a schedule with an unknown key or value is dropped entirely, because that setting may have
+/// restricted what it does.
 ///
 /// # Errors
 /// The text cannot be parsed, or it violates a rule between keys.
@@ -193,13 +193,18 @@ pub fn parse_known(text: &str, name: &str) -> Result<(Config, Vec<Diagnostic>), 
     loader.file = name.to_owned();
     loader.text(text);
     let unknown = loader.take_unknown()?;
+    retain_understood("exports", &mut loader.config.exports, &unknown);
+    retain_understood("schedules", &mut loader.config.schedules, &unknown);
+    loader.loaded(Vec::new()).map(|loaded| (loaded.config, unknown))
+}
+
+fn retain_understood<T>(list: &str, entries: &mut Vec<T>, unknown: &[Diagnostic]) {
     let mut number = 0;
-    loader.config.exports.retain(|_| {
-        let entry = format!("exports[{number}]");
+    entries.retain(|_| {
+        let entry = format!("{list}[{number}]");
         number += 1;
         !unknown.iter().any(|finding| finding.key.starts_with(&entry))
     });
-    loader.loaded(Vec::new()).map(|loaded| (loaded.config, unknown))
 }
 
 /// The files to read for `path`, in order: an overlay's base file, `path`, and the siblings of `v3/config.yaml`.

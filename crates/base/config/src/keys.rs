@@ -2,6 +2,7 @@
 //! reference page and the API are all driven by it.
 use crate::choice::is_unlimited;
 use crate::model::{Config, Export, Peer, Uplink};
+use crate::scheduled_job::ScheduledJob;
 use crate::secrets::shorten;
 use crate::value::Value;
 use crate::yaml::{self, Content, Node, ParseError, START};
@@ -51,6 +52,7 @@ impl Privacy {
         match name.rsplit_once('.') {
             Some((_, last)) if name.starts_with("peers.") => find(PEER_KEYS, last),
             Some((_, last)) if name.starts_with("exports.") => find(EXPORT_KEYS, last),
+            Some((_, last)) if name.starts_with("schedules.") => find(SCHEDULE_KEYS, last),
             Some((_, last)) if name.starts_with("transport.uplinks.") => find(UPLINK_KEYS, last),
             Some(_) | None => find(KEYS, name),
         }
@@ -132,7 +134,7 @@ macro_rules! keys {
     };
 }
 
-/// All keys except `peers` and `exports`.
+/// All keys except `peers`, `exports` and `schedules`.
 pub const KEYS: &[Key<Config>] = keys! { Config;
     "enabled" => enabled, Any, Reload, Public, "If false, the node keeps running but transfers no data.";
     "version" => version, Any, Reload, Identifying, "Version of this configuration, echoed by `/health`.";
@@ -326,10 +328,29 @@ pub const EXPORT_KEYS: &[Key<Export>] = keys! { Export;
     "pool" => pool, Any, Reload, Public, "Makes the export a pool, which holds copies of data sets up to this total size. A pool is closed to `send`, `fetch` and ordinary orders, and must not overlap another export. A node has at most one pool.";
     "hook" => hook, Any, Reload, Identifying, "Absolute path of a program that runs after a transfer or an order has arrived in this export. It gets no arguments, and the details in `DWCP_HOOK_*` variables. Empty: none.";
     "hook_timeout" => hook_timeout, Any, Reload, Public, "The hook is killed, and counts as failed, after this time: at most 1h. Empty: 1m.";
+    "append_only" => append_only, Any, Reload, Public, "Peers may add snapshots with `--retain` and read them, but change or delete nothing. A snapshot stays at least this long, and as long as the rules with which it was made keep it. It needs `access: read-write`. Empty: off.";
+};
+
+/// Keys of an entry in `schedules:`.
+pub const SCHEDULE_KEYS: &[Key<ScheduledJob>] = keys! { ScheduledJob;
+    "name" => name, Any, Reload, Identifying, "Unique name: letters, digits, `.`, `_`, `-`.";
+    "at" => at, Any, Reload, Public, "The due times, with spaces between them, such as `02:00` or `mon-fri@12:30 sun@06:00`.";
+    "every" => every, Any, Reload, Public, "In place of `at`: the interval between due times, from 1s to 366d. It counts from the schedule's creation.";
+    "zone" => zone, Any, Reload, Identifying, "The time zone of `at`, `by` and `retain`, such as `Europe/Berlin`. Empty: the host's.";
+    "by" => by, Any, Reload, Identifying, "The deadline of each run, such as `06:00`, or `4h` after its due time. The schedule is overdue from then on. Empty: no deadline, and overdue after 6h or at the next due time.";
+    "sources" => sources, Any, Reload, Identifying, "Absolute local paths, or `PEER:EXPORT/PATH`, as for `dwcp sync`.";
+    "destination" => destination, Any, Reload, Identifying, "`PEER:EXPORT/PATH`, or an absolute local path if the sources are at a peer.";
+    "options" => options, Any, Reload, Identifying, "Options of `dwcp sync`, such as `-aHAX --exclude '*.tmp'`. They follow `-rlpt`. Files that they name are read at each run.";
+    "retain" => retain, Any, Reload, Identifying, "Each run adds a snapshot, and then keeps those that these rules select, such as `daily=14,weekly=8,monthly=12`. Empty: a plain transfer.";
+    "before" => before, Any, Reload, Identifying, "Runs first, without a shell. If it fails, nothing is sent.";
+    "after" => after, Any, Reload, Identifying, "Runs at the end of each run, also after a failure or a restart. If it fails, the run has failed.";
+    "command" => command, Any, Reload, Identifying, "Runs after `before`. Its standard output is sent as one more file. If it fails, nothing is sent.";
+    "output" => output, Any, Reload, Identifying, "The name of that file.";
+    "command_timeout" => command_timeout, Any, Reload, Public, "Each of these three commands is killed, and counts as failed, after this time. Empty: 6h.";
 };
 
 /// The top-level lists, which are not in [`KEYS`].
-pub(crate) const LISTS: [&str; 2] = ["peers", "exports"];
+pub(crate) const LISTS: [&str; 3] = ["peers", "exports", "schedules"];
 
 fn kind_of<V: Value>(_: &V, range: Range) -> String {
     match bounds::<V>(range) {

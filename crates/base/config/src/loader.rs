@@ -12,7 +12,7 @@ use crate::aliases::{self, canonical};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::ignored_keys;
 use crate::key_names::{entry_of, similar_keys, unknown};
-use crate::keys::{EXPORT_KEYS, KEYS, Key, LISTS, PEER_KEYS};
+use crate::keys::{EXPORT_KEYS, KEYS, Key, LISTS, PEER_KEYS, SCHEDULE_KEYS};
 use crate::loaded::{Loaded, Origin};
 use crate::model::Config;
 use crate::overrides::Overrides;
@@ -234,8 +234,9 @@ impl Loader {
                 );
             }
         };
-        if items.len() > ITEMS_MAX {
-            return self.report_error(Some(entry.at), name, format!("more than {ITEMS_MAX} entries"));
+        let items_max = items_max(name);
+        if items.len() > items_max {
+            return self.report_error(Some(entry.at), name, format!("more than {items_max} entries"));
         }
         // This list replaces the entries of earlier files.
         let entries = format!("{name}[");
@@ -243,6 +244,9 @@ impl Loader {
         self.locations.insert(name.to_owned(), (self.file.clone(), Some(entry.at)));
         match name {
             "peers" => self.config.peers = self.items(name, items, PEER_KEYS, &["name", "identity"]),
+            "schedules" => {
+                self.config.schedules = self.items(name, items, SCHEDULE_KEYS, &["name", "destination"])
+            }
             _ => {
                 self.config.exports = self.items(name, items, EXPORT_KEYS, &["name", "path"]);
                 for (number, export) in self.config.exports.iter_mut().enumerate() {
@@ -457,5 +461,8 @@ pub(crate) fn unknown_among<'a>(word: &str, names: impl Iterator<Item = &'a str>
     }
 }
 
+fn items_max(list: &str) -> usize {
+    if list == "schedules" { 2000 } else { 256 }
+}
+
 const FINDINGS_MAX: usize = 200;
-const ITEMS_MAX: usize = 256;

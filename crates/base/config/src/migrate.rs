@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::discover::load_lenient;
-use crate::keys::{EXPORT_KEYS, KEYS, Key, PEER_KEYS};
+use crate::keys::{EXPORT_KEYS, KEYS, Key, PEER_KEYS, SCHEDULE_KEYS};
 use crate::model::Config;
 
 /// The file in the state directory in which control saves the last configuration that it used.
@@ -84,6 +84,7 @@ impl Section {
 fn lists(config: &Config, text: &mut String) {
     items("peers", PEER_KEYS, &config.peers, text);
     items("exports", EXPORT_KEYS, &config.exports, text);
+    items("schedules", SCHEDULE_KEYS, &config.schedules, text);
 }
 
 fn items<T: Default>(name: &str, keys: &[Key<T>], items: &[T], text: &mut String) {

@@ -83,6 +83,8 @@ pub struct Config {
     pub peers: Vec<Peer>,
     /// Directories that peers may use.
     pub exports: Vec<Export>,
+    /// Transfers that this node starts by itself.
+    pub schedules: Vec<crate::ScheduledJob>,
 }
 
 /// `transport.*`
@@ -356,11 +358,20 @@ pub struct Export {
     pub hook: PathBuf,
     /// How long the hook may run; `None` selects [`Export::HOOK_TIMEOUT`].
     pub hook_timeout: Option<Duration>,
+    /// If set, peers may only add snapshots, and none is removed before it has this age.
+    pub append_only: Option<Duration>,
 }
 
 impl Export {
     /// The default of `hook_timeout`.
     pub const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Whether this export is append-only, and `other` could change its snapshots if their directories overlap.
+    #[must_use]
+    pub fn is_undermined_by(&self, other: &Self) -> bool {
+        let is_twin = other.path == self.path && other.append_only == self.append_only;
+        self.append_only.is_some() && (other.access != Access::Read || other.pool.is_some()) && !is_twin
+    }
 
     /// Applies the default of an absent `peers` key. An export that was created for members or as a pool must not also
     /// open to every configured peer.

@@ -2,7 +2,7 @@
 //! test that checks docs/configuration.md.
 use std::fmt::Write;
 
-use crate::keys::{EXPORT_KEYS, KEYS, Key, PEER_KEYS, Range, UPLINK_KEYS};
+use crate::keys::{EXPORT_KEYS, KEYS, Key, PEER_KEYS, Range, SCHEDULE_KEYS, UPLINK_KEYS};
 use crate::model::{Config, Export, Peer, Uplink};
 use crate::yaml::{Content, Node, START};
 
@@ -21,6 +21,8 @@ pub fn reference() -> String {
     table(&mut page, PEER_KEYS, &Peer::default());
     page.push_str(EXPORTS);
     table(&mut page, EXPORT_KEYS, &Export::default());
+    page.push_str(SCHEDULES);
+    table(&mut page, SCHEDULE_KEYS, &crate::ScheduledJob::default());
     page.push_str(WITHOUT_EFFECT);
     for (name, instead) in crate::ignored_keys::TABLE {
         writeln!(page, "| `{name}` | {instead} |").expect("writing to a String cannot fail");
@@ -36,6 +38,8 @@ pub fn effective(config: &Config) -> serde_json::Value {
     members.insert("peers".into(), config.peers.iter().map(|peer| record(PEER_KEYS, peer)).collect());
     members
         .insert("exports".into(), config.exports.iter().map(|export| record(EXPORT_KEYS, export)).collect());
+    members
+        .insert("schedules".into(), config.schedules.iter().map(|job| record(SCHEDULE_KEYS, job)).collect());
     serde_json::Value::Object(members)
 }
 
@@ -256,6 +260,22 @@ exports:
     path: /srv/backups
     access: read-write
     peers: [berlin]
+```
+
+";
+const SCHEDULES: &str = "
+## schedules
+
+The transfers that this node [starts by itself](guide/schedules.md), at most 2000. `dwcp schedules add` adds an entry; it
+must be run on the node itself.
+
+```yaml
+schedules:
+  - name: nightly
+    at: '02:00'
+    sources: [/srv/data]
+    destination: berlin:paris/nightly
+    retain: daily=14,weekly=8,monthly=12
 ```
 
 ";

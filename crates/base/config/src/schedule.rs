@@ -157,7 +157,7 @@ fn minute_of_week(day: u8, minute_of_day: u16) -> u16 {
     u16::from(day % 7) * DAY_MINUTES + minute_of_day % DAY_MINUTES
 }
 
-fn parse_days(text: &str) -> Option<u8> {
+pub(crate) fn parse_days(text: &str) -> Option<u8> {
     text.split(',').try_fold(0, |days, part| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let (first, last) = (day_of(first)?, day_of(last)?);
@@ -207,9 +207,13 @@ fn parse_limit(text: &str) -> Result<Option<Rate>, String> {
 fn show_entry(entry: &Entry) -> String {
     let Entry { days, minute_of_day, limit } = *entry;
     let (hours, minutes) = (minute_of_day / 60, minute_of_day % 60);
+    format!("{}{hours:02}:{minutes:02},{}", show_days(days), show_limit(limit))
+}
+
+/// The part before a time, such as `sat,sun@`. It is empty for every day.
+pub(crate) fn show_days(days: u8) -> String {
     let names: Vec<&str> = (0..7).filter(|day| days & 1 << day != 0).map(|day| DAYS[day]).collect();
-    let days = if days == EVERY_DAY { String::new() } else { names.join(",") + "@" };
-    format!("{days}{hours:02}:{minutes:02},{}", show_limit(limit))
+    if days == EVERY_DAY { String::new() } else { names.join(",") + "@" }
 }
 
 fn show_limit(limit: Option<Rate>) -> String {
@@ -223,7 +227,7 @@ fn show_time(minute_of_week: u16) -> String {
 
 const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 const DAY_NAMES: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
-const EVERY_DAY: u8 = 0b111_1111;
+pub(crate) const EVERY_DAY: u8 = 0b111_1111;
 const DAY_MINUTES: u16 = 24 * 60;
 const WEEK_MINUTES: u16 = 7 * DAY_MINUTES;
 const ENTRIES_MAX: usize = 64;

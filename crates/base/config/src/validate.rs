@@ -31,6 +31,13 @@ pub(crate) fn check(config: &Config) -> Vec<(String, String)> {
     }
     pools(&config.exports, &mut violations);
     hooks(&config.exports, &mut violations);
+    append_only(&config.exports, &mut violations);
+    duplicates("schedules", config.schedules.iter().map(|job| job.name.as_str()), &mut violations);
+    for (number, job) in config.schedules.iter().enumerate() {
+        let located =
+            |(key, message): (&str, &str)| (format!("schedules[{number}].{key}"), message.to_owned());
+        violations.extend(job.violations().into_iter().map(located));
+    }
     if !config.fleet.data_address.is_empty() {
         address("fleet.data_address".into(), &config.fleet.data_address, &mut violations);
     }
@@ -261,6 +268,30 @@ fn hooks(exports: &[Export], violations: &mut Violations) {
                 "hook",
                 format!("lies in the export `{name}`, so a peer could replace it; move it elsewhere"),
             );
+        }
+    }
+}
+
+/// No other export may offer a way around an append-only one.
+fn append_only(exports: &[Export], violations: &mut Violations) {
+    for (number, export) in exports.iter().enumerate() {
+        let Some(hold) = export.append_only else { continue };
+        let mut report =
+            |message: String| violations.push((format!("exports[{number}].append_only"), message));
+        if hold < Duration::from_secs(1) {
+            report("must be at least 1s".into());
+        }
+        if export.access != Access::ReadWrite || export.pool.is_some() {
+            report("needs `access: read-write`, and no pool".into());
+        }
+        let overlaps =
+            |other: &Export| other.path.starts_with(&export.path) || export.path.starts_with(&other.path);
+        if let Some(other) = exports.iter().find(|other| export.is_undermined_by(other) && overlaps(other)) {
+            report(format!(
+                "has no effect, because the export `{}` lets peers write to the same files; choose a separate directory, \
+                 or make that export read-only",
+                shorten(&other.name)
+            ));
         }
     }
 }

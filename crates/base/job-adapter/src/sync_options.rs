@@ -2,7 +2,7 @@
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::wire::{
     self, INLINE_LISTS_BYTES_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX, ListRecord, ListedPath, LongListId,
-    SyncRule, TreeOptions, WatchJob,
+    ScheduledRun, SnapshotTerms, SyncRule, TreeOptions, WatchJob,
 };
 use dwcp_api::{LongList, PATH_BYTES_MAX, PathText, SyncOptions};
 
@@ -38,14 +38,10 @@ impl SyncRecord {
         if !sources.is_empty() {
             options.flags = options.flags.with(wire::SyncFlag::ListedSources);
         }
-        // Control must know which long list a stored job needs, so that record is never attached.
-        let mut inline = Vec::new();
-        if let Some(id) = sync.long_list.as_ref().map(LongList::id).transpose()? {
+        if sync.long_list.is_some() {
             options.flags = options.flags.with(wire::SyncFlag::LongList);
-            inline.resize(INLINE_LISTS_BYTES_MAX, 0);
-            let length = ListRecord::LongList(id).encode(&mut inline).map_err(|error| error.to_string())?;
-            inline.truncate(length);
         }
+        let mut inline = unattached_records(sync)?;
         if is_attached {
             (options.attached_bytes, options.attached_digest) =
                 (lists.len() as u32, blake3::hash(&lists).into());
@@ -122,10 +118,28 @@ impl SyncRecord {
 
 /// The flags, including the one that announces further records in the lists.
 fn flags(sync: &SyncOptions) -> wire::SyncFlags {
-    let basic = sync.flags.iter().map(|flag| wire::SyncFlag::from(*flag));
-    let extra = sync.extra_flags.iter().map(|flag| wire::SyncFlag::from(*flag));
     let extended = sync.has_extra_values().then_some(wire::SyncFlag::Extended);
-    basic.chain(extra).chain(extended).collect()
+    sync.wire_flags().chain(extended).collect()
+}
+
+/// The records that are read before the attached lists have arrived, by control or by a worker.
+fn unattached_records(sync: &SyncOptions) -> Result<Vec<u8>, String> {
+    let long_list = sync.long_list.as_ref().map(LongList::id).transpose()?.map(ListRecord::LongList);
+    let utc_offset_s = sync.retain_utc_offset_seconds.unwrap_or(0).into();
+    let terms = SnapshotTerms { rules: sync.retain.as_bytes(), utc_offset_s };
+    let snapshot = (!sync.retain.is_empty()).then_some(ListRecord::Snapshot(terms));
+    let schedule = sync.schedule.as_ref().map(|mark| {
+        ListRecord::Schedule(ScheduledRun {
+            name: mark.name.as_bytes(),
+            success_within_s: mark.success_within_seconds,
+        })
+    });
+    let (mut records, mut buffer) = (Vec::new(), [0; INLINE_LISTS_BYTES_MAX]);
+    for record in [long_list, snapshot, schedule].into_iter().flatten() {
+        let length = record.encode(&mut buffer).map_err(|error| error.to_string())?;
+        records.extend_from_slice(&buffer[..length]);
+    }
+    Ok(records)
 }
 
 fn lists(sync: &SyncOptions, sources: &[PathText]) -> Result<Vec<u8>, String> {

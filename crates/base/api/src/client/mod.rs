@@ -19,6 +19,7 @@ mod reports;
 mod retries;
 mod rollout;
 mod roster;
+mod schedules;
 mod streams;
 #[cfg(test)]
 mod tests;

@@ -12,6 +12,11 @@ use crate::{
     TokenKeyList, TokenRequest, TransportReport, TunnelList, TunnelRequest, TunnelResponse, paths,
 };
 
+/// The route of the entry with this name.
+pub(super) fn named(pattern: &str, name: &str) -> String {
+    pattern.replace("{name}", &percent_encode(name))
+}
+
 impl Client {
     /// `GET /api/v1/dwcp/circuit-breakers`.
     ///
@@ -191,7 +196,8 @@ impl Client {
         self.change(Method::PATCH, &path, Some(to_json(changes)?), StatusCode::OK).await
     }
 
-    /// `PUT` of an entry at [`paths::PEER_PATTERN`] or [`paths::EXPORT_PATTERN`]; `DELETE` if `entry` is `None`.
+    /// `PUT` of an entry at [`paths::PEER_PATTERN`], [`paths::EXPORT_PATTERN`] or [`paths::SCHEDULE_PATTERN`];
+    /// `DELETE` if `entry` is `None`.
     ///
     /// # Errors
     /// Any [`ClientError`]; then nothing has changed, unless a removal reports that some access remains.
@@ -201,7 +207,7 @@ impl Client {
         name: &str,
         entry: Option<&serde_json::Value>,
     ) -> Result<ConfigChange, ClientError> {
-        let path = pattern.replace("{name}", &percent_encode(name));
+        let path = named(pattern, name);
         let method = if entry.is_some() { Method::PUT } else { Method::DELETE };
         self.change(method, &path, entry.map(to_json).transpose()?, StatusCode::OK).await
     }

@@ -32,6 +32,19 @@ impl Client {
         self.change(Method::POST, paths::INVITATIONS, Some(to_json(request)?), StatusCode::CREATED).await
     }
 
+    /// As [`Self::invite_peer`], for an append-only export whose snapshots stay at least `hold_s` seconds.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn invite_peer_append_only(
+        &self,
+        request: &PeerInvitationRequest,
+        hold_s: u64,
+    ) -> Result<PeerInvitation, ClientError> {
+        let path = format!("{}?append_only_seconds={hold_s}", paths::INVITATIONS);
+        self.change(Method::POST, &path, Some(to_json(request)?), StatusCode::CREATED).await
+    }
+
     /// `DELETE /api/v1/dwcp/invitations/{id}`: revokes the invitation with this ID, or all that the peer with this name
     /// has accepted, and returns them.
     ///

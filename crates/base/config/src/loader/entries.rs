@@ -1,9 +1,10 @@
-//! Entries added to `peers:` and `exports:` by command (`dwcp peers add`). Each is one override with a key such as
+//! Entries added to a list by command (`dwcp peers add`). Each is one override with a key such as
 //! `peers.paris`. Its value is the entry's YAML mapping without `name`.
-use super::{ITEMS_MAX, Loader, has_value};
-use crate::keys::{EXPORT_KEYS, PEER_KEYS};
+use super::{Loader, has_value, items_max};
+use crate::keys::{EXPORT_KEYS, PEER_KEYS, SCHEDULE_KEYS};
 use crate::loaded::Origin;
 use crate::model::{Config, Export, Peer};
+use crate::scheduled_job::ScheduledJob;
 use crate::secrets::shorten;
 use crate::yaml::{self, Content, Node};
 
@@ -14,6 +15,7 @@ pub(super) fn by_name(config: &Config, key: &str) -> Option<String> {
     let number: usize = number.parse().ok()?;
     let name = match list {
         "peers" => &config.peers.get(number)?.name,
+        "schedules" => &config.schedules.get(number)?.name,
         _ => &config.exports.get(number)?.name,
     };
     Some(format!("{list}.{name}{field}"))
@@ -25,6 +27,7 @@ impl Loader {
         let key = format!("{list}.{}", shorten(name));
         let names: Vec<&str> = match list {
             "peers" => self.config.peers.iter().map(|peer| peer.name.as_str()).collect(),
+            "schedules" => self.config.schedules.iter().map(|job| job.name.as_str()).collect(),
             _ => self.config.exports.iter().map(|export| export.name.as_str()).collect(),
         };
         let (count, known) = (names.len(), names.iter().position(|known| *known == name));
@@ -32,11 +35,11 @@ impl Loader {
             let place = Origin { file: file.clone(), at: *at };
             return self.warn(None, &key, format!("is ignored: {place} has an entry with the same name"));
         }
-        if count >= ITEMS_MAX {
+        if count >= items_max(list) {
             return self.report_error(
                 None,
                 &key,
-                format!("the list already has the maximum of {ITEMS_MAX} entries"),
+                format!("the list already has the maximum of {count} entries"),
             );
         }
         let Ok(Node { value: Content::Map(entries), .. }) = yaml::parse(text) else {
@@ -48,6 +51,10 @@ impl Loader {
             let peer = self.item(&key, &entries, &PEER_KEYS[1..]);
             self.config.peers.push(Peer { name: name.to_owned(), ..peer });
             "identity"
+        } else if list == "schedules" {
+            let job = self.item(&key, &entries, &SCHEDULE_KEYS[1..]);
+            self.config.schedules.push(ScheduledJob { name: name.to_owned(), ..job });
+            "destination"
         } else {
             let mut export: Export = self.item(&key, &entries, &EXPORT_KEYS[1..]);
             if !entries.iter().any(|entry| entry.key == "peers") {
