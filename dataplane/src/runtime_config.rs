@@ -2,6 +2,7 @@
 //! setup socket and replaced as a whole.
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dwcp_abi::bpf::Class;
 use dwcp_abi::ipc::{ALL_PEERS, Access, Fairness, LogLevel, PathClassification, Transport, strings};
@@ -125,6 +126,17 @@ pub struct Export {
     pub privileged: bool,
     /// Whether control runs a hook after each complete upload.
     pub has_hook: bool,
+    /// If set, peers may only add snapshots, and none is removed before it has this age.
+    pub append_only: Option<Duration>,
+}
+
+/// What an export allows and demands of a job that writes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct WriteTerms {
+    /// As [`Export::privileged`].
+    pub is_privileged: bool,
+    /// As [`Export::append_only`].
+    pub append_only: Option<Duration>,
 }
 
 impl Default for RuntimeConfig {
@@ -199,7 +211,12 @@ impl Export {
             peers,
             privileged: message.privileged,
             has_hook: message.has_hook,
+            append_only: (message.append_only_s > 0).then(|| Duration::from_secs(message.append_only_s)),
         })
+    }
+
+    fn write_terms(&self) -> WriteTerms {
+        WriteTerms { is_privileged: self.privileged, append_only: self.append_only }
     }
 
     fn admits(&self, peer: &Peer, wanted: Access) -> bool {
@@ -237,6 +254,7 @@ impl RuntimeConfig {
                 peers: Vec::new(),
                 privileged: true,
                 has_hook: false,
+                append_only: None,
             }
         };
         self.exports = match &temporary.confinement {
@@ -248,6 +266,7 @@ impl RuntimeConfig {
                 peers: Vec::new(),
                 privileged: confinement.is_privileged,
                 has_hook: false,
+                append_only: confinement.append_only,
             }],
             None => named.map(export).collect(),
         };
@@ -336,13 +355,26 @@ impl RuntimeConfig {
     /// # Errors
     /// The refusal to send to the peer.
     pub fn destination(&self, peer: &PeerName, path: &[u8]) -> Result<(Root, bool), Refusal> {
+        let (root, terms) = self.snapshot_destination(peer, path)?;
+        if terms.append_only.is_some() {
+            return Err(Refusal::new(CauseKind::ExportDenied, APPEND_ONLY).with_path(path));
+        }
+        Ok((root, terms.is_privileged))
+    }
+
+    /// As [`Self::destination`], for a job that adds a snapshot. Only such a job may write to an append-only export.
+    ///
+    /// # Errors
+    /// The refusal to send to the peer.
+    pub fn snapshot_destination(&self, peer: &PeerName, path: &[u8]) -> Result<(Root, WriteTerms), Refusal> {
         self.admit_job()?;
         if self.temporary.as_ref().is_some_and(|temporary| temporary.names_for_writing(path)) {
-            return Ok((Root::Local { destination: path.to_vec() }, true));
+            let terms = WriteTerms { is_privileged: true, append_only: None };
+            return Ok((Root::Local { destination: path.to_vec() }, terms));
         }
         let (export, directory, below) = self.resolve(peer, path, Access::Write)?;
         let directory = directory.without(OwnFiles::for_writing(&self.own_paths));
-        Ok((Root::Export { directory, destination: below.to_vec() }, export.privileged))
+        Ok((Root::Export { directory, destination: below.to_vec() }, export.write_terms()))
     }
 
     /// Resolves a peer's source in an export that it may read.
@@ -368,8 +400,8 @@ impl RuntimeConfig {
         Ok(Source { base: base(Arc::new(directory.without(own_files))), path: below.to_vec() })
     }
 
-    /// Checks a peer's access to all `paths`. For each, returns its export's directory and whether the job is
-    /// privileged there.
+    /// Checks a peer's access to all `paths`. For each, returns its export's directory and the terms on which the
+    /// job writes there.
     ///
     /// # Errors
     /// The refusal to send to the peer.
@@ -378,10 +410,13 @@ impl RuntimeConfig {
         peer: &PeerName,
         paths: &[Vec<u8>],
         access: Access,
-    ) -> Result<Vec<(Vec<u8>, bool)>, Refusal> {
+    ) -> Result<Vec<(Vec<u8>, WriteTerms)>, Refusal> {
         let of = |path| {
             let export = self.covering(peer, path, access)?.0;
-            Ok((export.path.clone(), export.privileged && access == Access::Write))
+            Ok((
+                export.path.clone(),
+                if access == Access::Write { export.write_terms() } else { WriteTerms::default() },
+            ))
         };
         paths.iter().map(|path| of(path)).collect()
     }
@@ -515,6 +550,8 @@ fn trim_slashes(path: &[u8]) -> &[u8] {
     &path[..end]
 }
 
+const APPEND_ONLY: &str = "the export is append-only, so it accepts nothing but new snapshots; send them with --retain, as in --retain daily=30";
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -527,6 +564,7 @@ mod tests {
             peers: peers.iter().map(|peer| peer.as_bytes().to_vec()).collect(),
             privileged: false,
             has_hook: false,
+            append_only: None,
         });
         let peers = ["a", "b", "c", "root", "member"].map(|name| Peer {
             name: peer(name),
@@ -621,7 +659,7 @@ mod tests {
             config(&[("in", "/srv/in", Access::Write, &["b"]), ("out", "/srv/out", Access::Read, &[])]);
         let paths = [b"in/x".to_vec(), b"/srv/in/y".to_vec()];
         let directories = |peer, access| config.directories(&peer, &paths, access);
-        let ours = (b"/srv/in".to_vec(), false);
+        let ours = (b"/srv/in".to_vec(), WriteTerms::default());
         assert_eq!(directories(peer("b"), Access::Write).unwrap(), [ours.clone(), ours]);
         assert_eq!(directories(peer("b"), Access::Read).unwrap_err().code(), ErrorCode::Forbidden);
         assert_eq!(directories(peer("c"), Access::Write).unwrap_err().code(), ErrorCode::Forbidden);

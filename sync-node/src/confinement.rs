@@ -20,12 +20,19 @@ pub(crate) fn parse(arguments: &[OsString], home: Option<&Path>) -> Result<Optio
     let mut is_writable = true;
     // Any other user lacks the capabilities that a privileged export would use.
     let mut is_privileged = !nix::unistd::geteuid().is_root();
+    let mut append_only = None;
     let mut words = arguments.iter();
     while let Some(word) = words.next() {
         match word.to_str() {
             Some("--restrict") if directory.is_none() => directory = words.next().map(PathBuf::from),
             Some("--read-only") => is_writable = false,
             Some("--privileged") => is_privileged = true,
+            Some("--append-only") => {
+                let text = words.next().map(|word| word.to_string_lossy()).unwrap_or_default();
+                let hold = dwcp_config::parse_duration(&text).ok().filter(|hold| !hold.is_zero());
+                append_only =
+                    Some(hold.ok_or_else(|| wrong("--append-only needs a duration such as 30d".to_owned()))?);
+            }
             _ => return Err(wrong(format!("the forced command has the unexpected argument {word:?}"))),
         }
     }
@@ -45,6 +52,7 @@ pub(crate) fn parse(arguments: &[OsString], home: Option<&Path>) -> Result<Optio
         directory: real.into_os_string().into_vec(),
         is_writable,
         is_privileged,
+        append_only,
         own_paths,
     }))
 }
@@ -71,7 +79,8 @@ pub(crate) fn exists(confinement: &Confinement, path: &[u8]) -> bool {
     }
 }
 
-const USAGE: &str = "write command=\"dwcp temporary-node --restrict DIR [--read-only] [--privileged]\"";
+const USAGE: &str =
+    "write command=\"dwcp temporary-node --restrict DIR [--read-only] [--privileged] [--append-only 30d]\"";
 
 #[cfg(test)]
 mod tests {
@@ -79,7 +88,14 @@ mod tests {
 
     #[test]
     fn a_mistyped_restriction_gives_no_access() {
-        for line in ["--read-only", "--restrict", "--restrict / --readonly", "--restrict /dev/null", "/srv"] {
+        for line in [
+            "--read-only",
+            "--restrict",
+            "--restrict / --readonly",
+            "--restrict /dev/null",
+            "--restrict / --append-only",
+            "/srv",
+        ] {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
             assert!(parse(&words, None).is_err(), "{line}");
         }

@@ -201,6 +201,7 @@ impl Dataplane {
                 peers: b"",
                 privileged: false,
                 has_hook: false,
+                append_only_s: 0,
             }),
         ];
         for message in messages.iter().chain(more) {

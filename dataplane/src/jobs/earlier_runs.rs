@@ -55,7 +55,9 @@ impl End<'_> {
         let config = self.node.config();
         let of_command = config.temporary.as_ref().map_or(&[][..], |temporary| &temporary.counterpart);
         let counterpart = [&self.node.peer_name(self.job.peer).0[..], of_command, destination].join(&0);
-        let run = Run { roots, counterpart: &counterpart, is_confirmed, ..Run::default() };
+        // Snapshots of a wrong disk would expire those of the right one.
+        let deletes = self.sync.makes_snapshot();
+        let run = Run { roots, counterpart: &counterpart, is_confirmed, deletes, ..Run::default() };
         let checked = self.check(run, reach, CauseKind::SourceChanged)?;
         let bare = checked
             .absent
@@ -141,7 +143,7 @@ impl End<'_> {
         let run = Run {
             owner: (is_service && job.owner == Owner::Remote).then_some(&name.0[..]),
             peer: peer.as_ref().map(|(name, fingerprint)| (&name[..], &fingerprint[..])),
-            deletes: tree.has(TreeOptions::DELETE) || self.sync.has(SyncFlag::DeleteMissing),
+            deletes: run.deletes || tree.has(TreeOptions::DELETE) || self.sync.has(SyncFlag::DeleteMissing),
             moves: self.sync.has(SyncFlag::RemoveSourceFiles),
             is_dry_run: tree.has(TreeOptions::DRY_RUN),
             handles_absent_mounts: true,

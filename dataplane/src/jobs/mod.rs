@@ -9,6 +9,7 @@ mod baseline_access;
 pub(crate) mod due_hook;
 pub(crate) mod earlier_runs;
 mod early_report;
+mod expected_schedule;
 mod failure_log;
 mod job_files;
 mod mailbox;

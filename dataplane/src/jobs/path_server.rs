@@ -18,7 +18,7 @@ use dwcp_abi::ipc::{
 };
 use dwcp_abi::wire::LISTS_BYTES_MAX;
 use dwcp_fstree::{OwnFiles, OwnPaths};
-use dwcp_sys::roots::memory::Memory;
+use dwcp_sys::roots::memory::{Memory, Reach, Refused, Run};
 use dwcp_sys::roots::{JobFiles, JobRoot, MountTable, Role};
 use nix::errno::Errno;
 
@@ -84,6 +84,7 @@ fn serve(mut connection: UnixStream, state: &Path, own_files: &OwnFiles) -> io::
             PathRequest::PinMany(many) => {
                 pin(&PinPaths { paths: many.paths.0, ..many.request }, state).map(|()| SUCCESS)
             }
+            PathRequest::Remember(paths) => remember(&paths, state).map(|()| SUCCESS),
             PathRequest::Watch(id) => return watch(connection, id, state),
             PathRequest::Sample(paths) => super::source_sample::sample(&paths, own_files).map(|sampled| {
                 body = Some(sampled);
@@ -114,11 +115,23 @@ fn watch(connection: UnixStream, id: u64, state: &Path) -> io::Result<()> {
 }
 
 fn pin(request: &PinPaths<'_>, state: &Path) -> io::Result<()> {
+    let files = JobFiles::local(state, request.job);
+    super::pins::pin(files, &roots(request)?, &MountTable::read()?, request.deletes)?.stored
+}
+
+fn remember(request: &PinPaths<'_>, state: &Path) -> io::Result<()> {
+    let run = Run { roots: &roots(request)?, handles_absent_mounts: true, ..Run::default() };
+    match Memory::of_node(state).check(&run, |_, _| Reach::Inside) {
+        Err(Refused::Unreadable(error)) => Err(error),
+        // If a disk is missing already, the first run reports that.
+        Ok(_) | Err(Refused::Changed(_) | Refused::UnknownDisk(_)) => Ok(()),
+    }
+}
+
+fn roots(request: &PinPaths<'_>) -> io::Result<Vec<JobRoot>> {
     let role = if request.are_sources { Role::Source } else { Role::Destination };
     let roots = strings(request.paths).map(|path| path.map(|path| JobRoot::local(path, role)));
-    let roots: Vec<JobRoot> = roots.collect::<Result<_, _>>().map_err(io::Error::other)?;
-    super::pins::pin(JobFiles::local(state, request.job), &roots, &MountTable::read()?, request.deletes)?
-        .stored
+    roots.collect::<Result<_, _>>().map_err(io::Error::other)
 }
 
 const SUCCESS: PathStatus = PathStatus { errno: 0, device: 0, inode: 0 };

@@ -37,7 +37,7 @@ use dwcp_fstree::{
 use flushing::Unflushed;
 use lent_pack::{DeferredReply, LentPack};
 use objects::PendingRead;
-use opening::{Opened, open};
+use opening::{Ending, Opened, open};
 
 /// Where a job's entries go.
 #[derive(Debug)]
@@ -93,12 +93,12 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
         let watch = shared.stalls.watch_thread(job);
         let (Destination::Exported(path) | Destination::Local { path, .. }) = &tree.destination;
         let log = FailureLog::new(&shared, job, path);
-        let (receiver, may_read, report, watch_pin, acceptance, partial_tag, result) =
+        let (receiver, may_read, report, watch_pin, acceptance, partial_tag, ending, result) =
             match open(&shared, tree, &watch) {
-                Ok(Opened { receiver, may_read, report, watch_pin, acceptance, partial_tag }) => {
-                    (Some(receiver), may_read, report, watch_pin, acceptance, partial_tag, Ok(()))
+                Ok(Opened { receiver, may_read, report, watch_pin, acceptance, partial_tag, ending }) => {
+                    (Some(receiver), may_read, report, watch_pin, acceptance, partial_tag, ending, Ok(()))
                 }
-                Err(refusal) => (None, false, None, None, None, None, Err(refusal)),
+                Err(refusal) => (None, false, None, None, None, None, Ending::default(), Err(refusal)),
             };
         let comparisons = Comparisons::default();
         let mut thread = Store {
@@ -110,6 +110,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
             serial,
             receiver,
             partial_tag,
+            ending,
             watch_pin,
             acceptance,
             baseline_access: BaselineAccess::new(job, may_read),
@@ -147,6 +148,8 @@ struct Store {
     receiver: Option<Receiver>,
     /// It follows `receiver`, so that it is released only after the receiver's cleanup.
     partial_tag: Option<PartialTag>,
+    /// It follows `receiver` too, because it holds the lock of a series of snapshots.
+    ending: Ending,
     watch_pin: Option<WatchPin>,
     /// Set for a dry run on an unknown disk.
     acceptance: Option<dwcp_sys::roots::memory::Acceptance>,
@@ -456,7 +459,10 @@ impl Store {
                 Err(failure)
             }
             None if receiver.freeing().is_some() => Err(self.finish_freeing(receiver)),
-            None => receiver.finish().map_err(Refusal::from),
+            None => receiver
+                .finish()
+                .map_err(Refusal::from)
+                .and_then(|totals| std::mem::take(&mut self.ending).run(totals)),
         };
         // The next job may start as soon as the reply is sent, and needs the same tag to resume an earlier run.
         self.partial_tag = None;

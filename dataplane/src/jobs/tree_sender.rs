@@ -28,6 +28,7 @@ use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use crate::sync_node::Temporary;
 use copies::Copies;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SentSignatures, SignatureRequest, estimate_delta};
+use dwcp_fstree::snapshots::ReadHolds;
 use dwcp_fstree::{
     Content, DigestKind, Filled, Limits, Request, RunCache, ScanPlan, ScanPolicies, Scanner, SimilarityIndex,
 };
@@ -69,13 +70,21 @@ pub struct ScanTree {
     pub sync: SyncJob,
 }
 
+struct Opened {
+    scanner: Scanner,
+    pins: SourcePins,
+    policies: ScanPolicies,
+    cache: Option<RunCache>,
+    snapshots: ReadHolds,
+}
+
 /// Opens and pins the sources.
 fn open(
     node: &SharedState,
     scan: &mut ScanTree,
     watch: &ThreadWatch,
     reply: impl Fn(TreeReply),
-) -> Result<(Scanner, SourcePins, ScanPolicies, Option<RunCache>), Refusal> {
+) -> Result<Opened, Refusal> {
     let (job, tree, state) = (scan.job, scan.tree, node.streams.state());
     node.removers.await_previous(job);
     watch.idle(|| scan.sync.exchange_lists(state, job))?;
@@ -90,6 +99,12 @@ fn open(
         true => (Vec::new(), node.config().exports_of(&node.peer_name(job.peer))),
         false => (scan.sources.open(node, job, spec)?, Vec::new()),
     };
+    let mut snapshots =
+        if tree.has(TreeOptions::DRY_RUN) { ReadHolds::default() } else { ReadHolds::take(&sources) };
+    // Only the job of a configured node outlasts its attempts.
+    if node.config().temporary.is_none() {
+        snapshots.mark();
+    }
     let plan = ScanPlan::resolve(&request, sources.len(), scan.attempt)?;
     let plan = if job.owner == Owner::Remote { plan.for_fetch(&request) } else { plan };
     let is_empty = node.config().temporary.as_deref().is_some_and(Temporary::take_empty_destination);
@@ -112,7 +127,7 @@ fn open(
     if let Some((sent, mailbox)) = scanner.sent_files().zip(scan.sync.receipts.take()) {
         receipts::receive(node, job, sent, mailbox);
     }
-    Ok((scanner, pins, policies, cache))
+    Ok(Opened { scanner, pins, policies, cache, snapshots })
 }
 
 /// The limit on open files that a job must respect. Only a temporary node knows that of its peer.
@@ -136,7 +151,8 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
         dwcp_sys::topology::unpin_current_thread();
         let watch = node.stalls.watch_thread(job);
         let reply = |reply| node.post(worker, Inbox::Tree { serial, reply });
-        let (scanner, pins, policies, cache) = match open(&node, &mut scan, &watch, reply) {
+        let Opened { scanner, pins, policies, cache, snapshots } = match open(&node, &mut scan, &watch, reply)
+        {
             Ok(opened) => opened,
             Err(refusal) => return reply(TreeReply::ScannerOpened { job, result: Err(refusal) }),
         };
@@ -177,6 +193,9 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
         };
         thread.reply(TreeReply::ScannerOpened { job, result: Ok(()) });
         thread.run(&received, &watch);
+        if thread.is_scanned && thread.sources.is_empty() {
+            snapshots.release();
+        }
         if policies.content.removes_sources || policies.content.is_mirrored {
             thread.node.sender_cache.sweep();
         }

@@ -61,6 +61,8 @@ pub struct Confinement {
     pub is_writable: bool,
     /// The peer may set owners and create devices, as in a `privileged` export.
     pub is_privileged: bool,
+    /// If set, the peer may only add snapshots, as in an append-only export.
+    pub append_only: Option<std::time::Duration>,
     /// The files with which the peer could lift its confinement.
     pub own_paths: Arc<OwnPaths>,
 }

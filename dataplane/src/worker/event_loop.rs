@@ -220,7 +220,7 @@ impl Worker {
                 let Some(lane) = lanes.add(cx, *ready, lease) else { return };
                 // The lane has revealed the peer's features. Refuse the jobs that the peer does not support before the
                 // engine can use the lane for them.
-                jobs.refuse_long_lists(cx, lane.peer);
+                jobs.refuse_for_lacking_features(cx, lane.peer);
                 lanes.start(cx, codec.policy_mut(), &lane);
             }
 

@@ -268,6 +268,7 @@ impl Node {
                 peers: b"",
                 privileged: self.privileged,
                 has_hook: false,
+                append_only_s: 0,
             }),
         ];
         messages.extend(peers.iter().map(|peer| {

@@ -199,6 +199,7 @@ mod tests {
             serial: 1,
             receiver: None,
             partial_tag: None,
+            ending: Default::default(),
             watch_pin: None,
             acceptance: None,
             baseline_access: BaselineAccess::new(job, true),

@@ -4,11 +4,14 @@ use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use dwcp_abi::wire::SyncFlag;
 use dwcp_abi::wire::hello::FEATURE_CHANGING_FILES;
-use dwcp_fstree::{Capabilities, Freeing, Job, OwnFiles, Plan, Receiver, Resources, Rights, Root, Transfer};
+use dwcp_abi::wire::{SyncFlag, TreeOptions};
+use dwcp_fstree::snapshots::{Circumstances, IncomingSnapshot};
+use dwcp_fstree::{
+    Capabilities, Freeing, Job, OwnFiles, Plan, Receiver, Resources, Rights, Root, Totals, Transfer,
+};
 use dwcp_sys::roots::JobRoot;
 use dwcp_sys::roots::memory::{Acceptance, Checked};
 
@@ -17,11 +20,12 @@ use crate::files::clock_guard::abandoned_before_by_wall_clock;
 use crate::files::stalls::ThreadWatch;
 use crate::jobs::backup_dir::BackupRequest;
 use crate::jobs::earlier_runs::End;
+use crate::jobs::expected_schedule::Expectation;
 use crate::jobs::pins::{Attempt, destination_root};
 use crate::jobs::receipts;
 use crate::jobs::sync_job::ReportFile;
 use crate::jobs::watch_pin::WatchPin;
-use crate::runtime_config::Refusal;
+use crate::runtime_config::{Refusal, WriteTerms};
 use crate::shared::SharedState;
 use crate::sync_node::PartialTag;
 
@@ -36,6 +40,26 @@ pub(super) struct Opened {
     pub(super) acceptance: Option<Acceptance>,
     /// Set on a temporary node. It must outlive the receiver.
     pub(super) partial_tag: Option<PartialTag>,
+    pub(super) ending: Ending,
+}
+
+/// The steps that follow a receiver which has finished.
+#[derive(Default)]
+pub(super) struct Ending {
+    snapshot: Option<IncomingSnapshot>,
+    schedule: Option<Expectation>,
+}
+
+impl Ending {
+    pub(super) fn run(self, mut totals: Totals) -> Result<Totals, Refusal> {
+        if let Some(snapshot) = self.snapshot {
+            snapshot.publish(&mut totals)?;
+        }
+        if let Some(schedule) = self.schedule.filter(|_| totals.errors == 0) {
+            schedule.succeed();
+        }
+        Ok(totals)
+    }
 }
 
 pub(super) fn open(
@@ -44,12 +68,13 @@ pub(super) fn open(
     watch: &ThreadWatch,
 ) -> Result<Opened, Refusal> {
     let job = tree.job;
-    let (root, rights) = root_and_rights(node, &tree)?;
+    let Place { mut root, rights, append_only } = place(node, &tree)?;
     let may_read = rights.may_read();
     watch.idle(|| tree.sync.exchange_lists(node.streams.state(), job))?;
     tree.request.sync = std::mem::take(&mut tree.sync.spec);
     let moves = tree.request.sync.has(SyncFlag::RemoveSourceFiles);
-    let plan = Plan::resolve(&tree.request, &describe(node, &tree), rights, Capabilities::of_process())?;
+    let capabilities = Capabilities::of_process();
+    let mut plan = Plan::resolve(&tree.request, &describe(node, &tree), rights, capabilities)?;
 
     let (Destination::Exported(name) | Destination::Local { path: name, .. }) = &tree.destination;
     let attempt = Attempt { job, number: tree.attempt, tree: tree.request.tree };
@@ -102,6 +127,13 @@ pub(super) fn open(
     if let Some(backups) = &resources.backup_dir {
         end.check_backup_dir(&tree.request.backup_dir, backups.canonical.clone(), &destination)?;
     }
+    let here = Circumstances { rights, capabilities, hold: append_only, now: jiff::Timestamp::now() };
+    let snapshot = IncomingSnapshot::begin(&root, &mut tree.request, here)?;
+    if let Some(snapshot) = &snapshot {
+        plan = Plan::resolve(&tree.request, &describe(node, &tree), rights, capabilities)?;
+        (root, resources.bases) = (snapshot.destination()?, snapshot.bases()?);
+    }
+    let ending = Ending { snapshot, schedule: expect_schedule(node, &tree) };
     let report = tree
         .request
         .sync
@@ -122,25 +154,49 @@ pub(super) fn open(
     }
     let receiver = Receiver::open(root, plan, Resources { report: report_file, ..resources })?;
     watch_pin.iter().try_for_each(WatchPin::confirm)?;
-    Ok(Opened { receiver, may_read, report, watch_pin, acceptance, partial_tag })
+    Ok(Opened { receiver, may_read, report, watch_pin, acceptance, partial_tag, ending })
 }
 
-fn root_and_rights(node: &SharedState, tree: &ReceiveTree) -> Result<(Root, Rights), Refusal> {
-    match &tree.destination {
+/// A destination, and what the job's owner may do there.
+struct Place {
+    root: Root,
+    rights: Rights,
+    append_only: Option<Duration>,
+}
+
+fn place(node: &SharedState, tree: &ReceiveTree) -> Result<Place, Refusal> {
+    let root = match &tree.destination {
         Destination::Exported(path) => {
             let config = node.config();
             let peer = node.peer_name(tree.job.peer);
-            let (root, is_privileged) = config.destination(&peer, path)?;
-            Ok((root, Rights::Export { may_read: config.source(&peer, path).is_ok(), is_privileged }))
+            // The options move into the request while the job opens.
+            let (root, terms) = if tree.sync.spec.makes_snapshot() || tree.request.sync.makes_snapshot() {
+                config.snapshot_destination(&peer, path)?
+            } else {
+                let (root, is_privileged) = config.destination(&peer, path)?;
+                (root, WriteTerms { is_privileged, append_only: None })
+            };
+            let WriteTerms { is_privileged, append_only } = terms;
+            let rights = Rights::Export { may_read: config.source(&peer, path).is_ok(), is_privileged };
+            return Ok(Place { root, rights, append_only });
         }
-        Destination::Local { path, is_restricted: false } => {
-            Ok((Root::Local { destination: path.clone() }, Rights::Operator))
-        }
+        Destination::Local { path, is_restricted: false } => Root::Local { destination: path.clone() },
         Destination::Local { path, is_restricted: true } => {
             let own_files = OwnFiles::for_writing(&node.config().own_paths);
-            Ok((Root::Restricted { destination: path.clone(), own_files }, Rights::Operator))
+            Root::Restricted { destination: path.clone(), own_files }
         }
+    };
+    Ok(Place { root, rights: Rights::Operator, append_only: None })
+}
+
+/// The record of a peer's schedule. A temporary node has no metrics that could report it.
+fn expect_schedule(node: &SharedState, tree: &ReceiveTree) -> Option<Expectation> {
+    let Destination::Exported(destination) = &tree.destination else { return None };
+    if tree.request.tree.has(TreeOptions::DRY_RUN) || node.config().temporary.is_some() {
+        return None;
     }
+    let run = tree.request.sync.schedule()?;
+    Some(Expectation::begin(node.streams.state(), node.peer_name(tree.job.peer), run, destination))
 }
 
 fn describe(node: &SharedState, tree: &ReceiveTree) -> Job {
@@ -178,7 +234,7 @@ fn find_directories(
     if backup_dir.is_none() && temp_dir.is_none() && sync.link_dest.is_empty() {
         return Ok(());
     }
-    let replaces_file = !plan.is_blind() && root_and_rights(node, tree)?.0.is_file()?;
+    let replaces_file = !plan.is_blind() && place(node, tree)?.root.is_file()?;
     let request = |path| BackupRequest {
         job: tree.job,
         root,

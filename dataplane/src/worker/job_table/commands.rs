@@ -21,8 +21,8 @@ pub(super) struct LocalJob {
     pub(super) destination: Vec<u8>,
     /// The job must not touch the node's own files.
     pub(super) is_restricted: bool,
-    /// The job's list of paths needs an optional feature of the peer.
-    pub(super) has_long_list: bool,
+    /// The optional features that the peer must have.
+    pub(super) needed_features: u64,
     /// The safeguards of a fetch, which the peer does not get.
     pub(super) max_delete: u64,
     pub(super) backup_dir: Vec<u8>,
@@ -56,7 +56,7 @@ impl LocalJob {
             filters: filters.to_vec(),
             destination: spec.destination.to_vec(),
             is_restricted: spec.is_restricted,
-            has_long_list: sync.flags.has(SyncFlag::LongList),
+            needed_features: super::features::needed(&sync),
             max_delete: safeguards.max_delete,
             backup_dir: safeguards.backup_dir.to_vec(),
             is_stopped: false,
@@ -76,7 +76,7 @@ impl JobTable {
         cx.input(Input::Priority { job, is_urgent: options.is_urgent });
         let tree = with_digest(cx, policy, job.peer, tree, &self.local[&job]);
         cx.input(Input::Send { job, attempt, destination, filters, streams: options.streams, options: tree });
-        self.check_long_list(cx, job);
+        self.check_features(cx, job);
     }
 
     pub(in crate::worker) fn fetch(&mut self, cx: &mut Context, policy: &CodecPolicy, fetch: &FetchJob<'_>) {
@@ -93,12 +93,13 @@ impl JobTable {
         if let Err(refusal) = self.attachments.send_lists(cx, job, tree, filters) {
             cx.input(Input::ReceiverOpened { job, result: Err(refusal) });
         }
-        self.check_long_list(cx, job);
+        self.check_features(cx, job);
     }
 
-    fn check_long_list(&self, cx: &mut Context, job: JobKey) {
-        if self.local.get(&job).is_some_and(|local| local.has_long_list) && cx.job_lanes(job.peer) > 0 {
-            self.refuse_long_lists(cx, job.peer);
+    fn check_features(&self, cx: &mut Context, job: JobKey) {
+        if self.local.get(&job).is_some_and(|local| local.needed_features != 0) && cx.job_lanes(job.peer) > 0
+        {
+            self.refuse_for_lacking_features(cx, job.peer);
         }
     }
 

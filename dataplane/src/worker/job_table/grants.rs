@@ -6,7 +6,7 @@ use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{Input, JobKey, PeerId};
 
 use crate::jobs::Refusal;
-use crate::runtime_config::RuntimeConfig;
+use crate::runtime_config::{RuntimeConfig, WriteTerms};
 use crate::worker::context::Context;
 
 /// The permissions of the jobs that peers started.
@@ -18,8 +18,8 @@ pub(super) struct Grant {
     access: Access,
     /// The paths, as the peer specified them.
     paths: Vec<Vec<u8>>,
-    /// For each path, its export's directory and whether the job is privileged there.
-    directories: Vec<(Vec<u8>, bool)>,
+    /// For each path, its export's directory and the terms on which the job writes there.
+    directories: Vec<(Vec<u8>, WriteTerms)>,
 }
 
 impl Grant {
@@ -96,12 +96,14 @@ impl Grants {
 }
 
 /// Returns why a job must stop, if it must. Gaining privileges is not a reason.
-fn changed(before: &[(Vec<u8>, bool)], now: &[(Vec<u8>, bool)]) -> Option<&'static str> {
-    before.iter().zip(now).find_map(|((before, was_privileged), (now, is_privileged))| {
+fn changed(before: &[(Vec<u8>, WriteTerms)], now: &[(Vec<u8>, WriteTerms)]) -> Option<&'static str> {
+    before.iter().zip(now).find_map(|((before, old_terms), (now, terms))| {
         if before != now {
             Some("the export's directory has changed")
-        } else if *was_privileged && !is_privileged {
+        } else if old_terms.is_privileged && !terms.is_privileged {
             Some("the export is no longer privileged")
+        } else if terms.append_only > old_terms.append_only {
+            Some("the export has become append-only, or holds its snapshots for longer")
         } else {
             None
         }
@@ -114,7 +116,12 @@ mod tests {
 
     #[test]
     fn a_job_stops_if_its_permissions_are_reduced() {
-        let at = |path: &str, privileged| [(path.as_bytes().to_vec(), privileged)];
+        let at = |path: &str, is_privileged| {
+            [(path.as_bytes().to_vec(), WriteTerms { is_privileged, append_only: None })]
+        };
+        let mut append_only = at("/a", false);
+        append_only[0].1.append_only = Some(std::time::Duration::from_secs(1));
+        assert!(changed(&at("/a", false), &append_only).is_some());
         assert_eq!(changed(&at("/a", false), &at("/a", true)), None);
         assert!(changed(&at("/a", true), &at("/a", false)).is_some());
         assert!(changed(&at("/a", false), &at("/b", false)).is_some());

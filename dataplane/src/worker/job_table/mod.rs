@@ -5,6 +5,7 @@
 mod attachments;
 mod closing;
 mod commands;
+mod features;
 mod grants;
 mod incoming;
 mod receiver;
@@ -17,9 +18,8 @@ use std::collections::HashMap;
 use dwcp_abi::ipc::{Access, Counts, JobFinished, Outcome};
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::ErrorCode;
-use dwcp_abi::wire::hello::FEATURE_LONG_LISTS;
 use dwcp_engine::{Input, JobKey, Output, PeerId};
-use dwcp_outcome::{Cause, CauseKind, list};
+use dwcp_outcome::{Cause, list};
 
 pub(super) use receiver::{ReceivedPack, command_receiver};
 
@@ -84,7 +84,7 @@ impl JobTable {
         let AttemptEnd { outcome, lanes, counts, elapsed_ns, causes, changes, is_accepted } = end;
         // If all lanes belong to other workers, the peer's own refusal arrives first. It is less specific, so replace
         // its message.
-        let causes = match self.long_list_refusal(cx, job) {
+        let causes = match self.feature_refusal(cx, job) {
             Some(refusal) if outcome == Outcome::Failed => vec![refusal],
             _ => causes,
         };
@@ -111,11 +111,11 @@ impl JobTable {
         });
     }
 
-    /// Fails the jobs whose list is too long for their peer. A lane to the peer must be up: the feature bits
+    /// Fails the jobs that need a newer version at their peer. A lane to the peer must be up: the feature bits
     /// of a closed lane may date from before an upgrade.
-    pub(super) fn refuse_long_lists(&self, cx: &mut Context, peer: PeerId) {
+    pub(super) fn refuse_for_lacking_features(&self, cx: &mut Context, peer: PeerId) {
         for &job in self.local.keys().filter(|job| job.peer == peer) {
-            if let Some(refusal) = self.long_list_refusal(cx, job) {
+            if let Some(refusal) = self.feature_refusal(cx, job) {
                 // Only the side that has the job reacts.
                 cx.input(Input::ScannerOpened { job, result: Err(refusal.clone()) });
                 cx.input(Input::ReceiverOpened { job, result: Err(refusal) });
@@ -161,12 +161,9 @@ impl JobTable {
         self.incoming.resend();
     }
 
-    /// The refusal of a job with a long list, if its peer's latest handshake lacked that feature.
-    fn long_list_refusal(&self, cx: &Context, job: JobKey) -> Option<Refusal> {
-        if self.local.get(&job)?.has_long_list && cx.node.lacks(job.peer, FEATURE_LONG_LISTS) {
-            return Some(Refusal::new(CauseKind::NeedsUpgrade, NO_LONG_LISTS));
-        }
-        None
+    /// The refusal of a job, if its peer's latest handshake lacked a feature that the job needs.
+    fn feature_refusal(&self, cx: &Context, job: JobKey) -> Option<Refusal> {
+        features::refusal(self.local.get(&job)?.needed_features, |feature| cx.node.lacks(job.peer, feature))
     }
 
     /// Appends those failures of the job's scanner that the receiver has not relayed.
@@ -231,6 +228,3 @@ fn no_thread(error: std::io::Error) -> Refusal {
         ),
     )
 }
-
-const NO_LONG_LISTS: &str = "the peer's version of DWCP takes at most 1,000,000 listed paths, of 32 MiB together, so \
-    nothing was transferred: upgrade the peer, or split the list of --files-from over several transfers";
