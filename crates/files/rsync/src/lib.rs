@@ -35,5 +35,5 @@ pub use output::{
 pub use plan::{
     CheckOperand, CheckPlan, HandedOver, HandedPaths, Host, Hosts, JobPlan, ListPlan, LsPlan, Operands,
     Origin, Plan, RemoteDirectory, ResolvedOptions, RoutePlan, Run, SshPlan, Supervision, TransferPlan,
-    WatchPlan, bandwidth_limit, split_at_marker,
+    WatchPlan, bandwidth_limit, is_remote, split_at_marker,
 };

@@ -55,7 +55,7 @@ pub struct SyncArguments {
     pub(crate) version: u8,
     /// Print help
     #[arg(long, action = ArgAction::Help)]
-    help: Option<bool>,
+    pub(super) help: Option<bool>,
     #[command(flatten)]
     pub(crate) rsync: RsyncOptions<SYNC>,
 }

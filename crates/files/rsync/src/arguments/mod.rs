@@ -6,6 +6,7 @@ mod options;
 #[cfg(test)]
 mod page;
 mod parser;
+mod spelling;
 
 pub use commands::{CheckArguments, LsArguments, SyncArguments};
 pub(crate) use options::ParsedOptions;

@@ -2,7 +2,7 @@
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 
-use dwcp_abi::options::Opt;
+use dwcp_abi::options::{Opt, Row};
 
 /// The switches that are set in the end, and all values in order.
 #[derive(Debug, Clone, Default)]
@@ -15,6 +15,16 @@ pub(crate) struct ParsedOptions {
     pub(crate) values: Vec<(Opt, OsString)>,
     /// Each switch, once for each time that it was given since its last `--no-OPTION`.
     pub(super) repeats: Vec<Opt>,
+    /// The options as they were typed, in order.
+    pub(super) typed: Vec<Typed>,
+}
+
+/// One option of a command line.
+#[derive(Debug, Clone)]
+pub(super) struct Typed {
+    pub(super) row: &'static Row,
+    pub(super) is_negated: bool,
+    pub(super) value: OsString,
 }
 
 impl ParsedOptions {

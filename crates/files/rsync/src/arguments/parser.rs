@@ -10,8 +10,8 @@ use clap::error::{Error, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use dwcp_abi::options::{CHECK, COPY, Kind, Opt, Row, SEND, STORE, SYNC};
 
-use super::ParsedOptions;
 use super::compatibility::{IGNORED, REFUSED, SYNONYMS};
+use super::options::{ParsedOptions, Typed};
 
 /// The options of a command line. `COMMAND` is [`SYNC`], [`SEND`], [`CHECK`], [`COPY`] or [`STORE`].
 #[derive(Debug, Clone, Default)]
@@ -118,6 +118,7 @@ impl<const COMMAND: u8> FromArgMatches for RsyncOptions<COMMAND> {
             parsed.switches.extend([Opt::Recursive, Opt::Links, Opt::Perms, Opt::Times]);
         }
         for (_, row, is_negated, value) in given {
+            parsed.typed.push(Typed { row, is_negated, value: value.clone() });
             if row.kind != Kind::Switch {
                 parsed.values.extend(row.sets.iter().map(|option| (*option, value.clone())));
             } else if is_negated {
@@ -129,12 +130,27 @@ impl<const COMMAND: u8> FromArgMatches for RsyncOptions<COMMAND> {
                 parsed.repeats.extend(row.sets);
             }
         }
+        if parsed.has(Opt::Retain) {
+            imply_backup_options(&mut parsed);
+        }
         Ok(Self(parsed))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
         *self = Self::from_arg_matches(matches)?;
         Ok(())
+    }
+}
+
+/// A backup needs all its directories and owners. The owners stay numbers, because the receiver's names for them would
+/// change them on the way back. A new tree has nothing to delete, so the --delete of an earlier mirror does no harm.
+fn imply_backup_options(parsed: &mut ParsedOptions) {
+    let implied = Opt::Archive.row().sets.iter().chain([&Opt::NumericIds]);
+    let wanted = Vec::from_iter(implied.filter(|option| !parsed.was_negated(**option)));
+    parsed.switches.extend(wanted);
+    // The limit would be dropped silently together with --delete, so it is left to be refused.
+    if !parsed.has(Opt::MaxDelete) {
+        parsed.switches.remove(&Opt::Delete);
     }
 }
 

@@ -40,6 +40,7 @@ impl ListPlan {
         resolved.safeguards = Safeguards::default();
         resolved.sync.link_dest.clear();
         resolved.sync.temp_dir = None;
+        resolved.sync.retain.clear();
         WRITING.iter().for_each(|flag| resolved.set(*flag, false));
         resolved.set(Opt::List, true);
         let printer = ListPrinter {

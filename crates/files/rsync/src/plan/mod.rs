@@ -11,6 +11,7 @@ mod output_settings;
 mod places;
 mod request;
 mod route;
+mod scheduled;
 mod stop_time;
 mod sync;
 
@@ -19,7 +20,7 @@ pub use handed_over::{HandedOver, HandedPaths};
 pub use job::JobPlan;
 pub use list::{ListPlan, LsPlan};
 pub(crate) use places::Place;
-pub use places::{Host, Operands, Origin, split_at_marker};
+pub use places::{Host, Operands, Origin, is_remote, split_at_marker};
 pub(crate) use request::read_once;
 pub use request::{ResolvedOptions, bandwidth_limit};
 pub use route::{Hosts, RemoteDirectory, RoutePlan, SshPlan};

@@ -69,6 +69,11 @@ impl Place {
     }
 }
 
+/// Whether an operand names a host.
+pub fn is_remote(operand: &OsStr) -> Result<bool, CliError> {
+    Place::parse(operand).map(|place| place.host.is_some())
+}
+
 fn colon_after_host(operand: &[u8]) -> Option<usize> {
     let head = operand.split(|byte| *byte == b'/').next().unwrap_or_default();
     // An IPv6 address is in brackets.

@@ -39,7 +39,7 @@ impl ParsedOptions {
         let has = |option| self.has(option);
         let ResolvedOptions { options, sync, .. } = &*resolved;
         let comparisons =
-            [SkipUnchanged, SizeOnly, Update, Append, LinkDest, CompareDest, CopyDest, ModifyWindow];
+            [SkipUnchanged, SizeOnly, Update, Append, LinkDest, CompareDest, CopyDest, ModifyWindow, Retain];
         let needs_quick_check = self.is_sync || comparisons.into_iter().any(has);
         let itemizes = has(Itemize) || has(Stats) || has(LogFile);
         let omits_implied = self.was_negated(ImpliedDirs) && !has(ImpliedDirs);

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::os::unix::ffi::OsStrExt as _;
 
 use dwcp_abi::options::{Opt, SEND};
+use dwcp_abi::wire::Retention;
 use dwcp_api::{FILTER_LIST_BYTES_MAX, FILTERS_MAX, Filter, PathText, RuleAction, SyncRule};
 use dwcp_terminal::exit::CliError;
 use dwcp_terminal::output::plain;
@@ -76,6 +77,14 @@ impl ParsedOptions {
         }
         self.add_basis_directories(&mut resolved)?;
         resolved.sync.temp_dir = self.value(Opt::TempDir).map(|dir| path(dir, Opt::TempDir)).transpose()?;
+        if let Some(rules) = self.value(Opt::Retain) {
+            // An empty variable in a script must not turn a snapshot into a plain copy.
+            let retention = rules.to_string_lossy().parse::<Retention>();
+            resolved.sync.retain =
+                retention.map_err(|why| CliError::usage(format!("--retain: {why}")))?.to_string();
+            let offset = jiff::tz::TimeZone::system().to_offset(jiff::Timestamp::now());
+            resolved.sync.retain_utc_offset_seconds = Some(offset.seconds());
+        }
         self.derive_flags(&mut resolved);
         Ok(resolved)
     }
