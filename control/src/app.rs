@@ -8,7 +8,7 @@ use crate::monitoring::log_buffer::LogBuffer;
 use crate::node::{Node, NodeParts, Subscribers, node_id};
 use crate::{
     auth, cluster, fleet, health, hooks, http, metrics, models, monitoring, pairing, prediction, rollout,
-    scheduler, selector, traces, transfers, validation, watches,
+    scheduler, schedules, selector, traces, transfers, validation, watches,
 };
 
 /// Defines [`App`], and lets a handler extract each of its fields as `State`.
@@ -43,6 +43,7 @@ app! {
     scheduler: scheduler::SchedulerHandle,
     transfers: transfers::TransfersHandle,
     watches: watches::WatchesHandle,
+    schedules: schedules::SchedulesHandle,
     pairing: pairing::PairingHandle,
     health: health::HealthHandle,
     metrics: metrics::MetricsHandle,
@@ -91,11 +92,13 @@ impl App {
             scheduler: Default::default());
         let transfers =
             handle!(transfers::TransfersHandle: node, cluster, scheduler; sampler_wake: Default::default());
+        let schedules = handle!(schedules::SchedulesHandle: node, transfers; schedules: Default::default());
         Self {
             models: handle!(models::ModelsHandle: node, predictions, models),
             pairing: handle!(pairing::PairingHandle: node),
             watches: handle!(watches::WatchesHandle: node, fleet, transfers; watches: Default::default()),
-            metrics: handle!(metrics::MetricsHandle: node, fleet, scheduler, rollout, selector, health, http, listeners;
+            metrics: handle!(metrics::MetricsHandle: node, fleet, scheduler, schedules, rollout, selector, health, http,
+                listeners;
                 nic_speeds: Default::default(), host_limits: monitoring::stats::HostLimits::read()),
             server: handle!(http::ServerHandle: node, http, listeners;
                 keyring: auth::tokens::Keyring::open(&directory).into()),
@@ -112,6 +115,7 @@ impl App {
             fleet,
             scheduler,
             transfers,
+            schedules,
             health,
         }
     }

@@ -23,6 +23,7 @@ mod peers;
 mod prediction;
 mod rollout;
 mod scheduler;
+mod schedules;
 mod selector;
 mod server;
 mod settings;

@@ -5,8 +5,8 @@ use dwcp_sys::service::Notifier;
 
 use crate::app::App;
 use crate::{
-    admin, cluster, fleet, health, hooks, metrics, models, pairing, rollout, scheduler, selector, traces,
-    transfers, validation, watches,
+    admin, cluster, fleet, health, hooks, metrics, models, pairing, rollout, scheduler, schedules, selector,
+    traces, transfers, validation, watches,
 };
 
 /// Spawns the tasks that run on the async runtime until the process exits. The IPC thread is started separately.
@@ -28,6 +28,7 @@ pub(crate) async fn start(app: &App, notifier: &Arc<Notifier>) {
     tokio::spawn(metrics::poll_nics(Arc::clone(&app.metrics)));
     fleet::start(&app.fleet);
     tokio::spawn(watches::tasks::run(Arc::clone(&app.watches)));
+    tokio::spawn(schedules::tasks::run(Arc::clone(&app.schedules)));
     tokio::spawn(admin::contacts::run(Arc::clone(&app.cluster), Arc::clone(&app.watches)));
     tokio::spawn(hooks::tasks::run(Arc::clone(&app.node), Arc::clone(&app.arrivals)));
     tokio::spawn(models::tasks::run(Arc::clone(&app.models)));

@@ -19,7 +19,7 @@ const ROLES: [(&str, &str); 3] = [
             incoming/7 jobs/7 kernel logs ml/models ml/models/transport mode orders orders/7 orders/7/events
             orders/7/explanation peers pools prediction/traces releases rollout rollout/reports/7 stats
             stats/placement stats/transport status transfers transfers/7 transfers/7/events tunnels
-            validation/installation watches invitations access;
+            validation/installation watches invitations access schedules schedules/paris;
         POST /api/v1/auth/token /api/v1/compression/select config/validate",
     ),
     (
@@ -28,7 +28,8 @@ const ROLES: [(&str, &str); 3] = [
         POST /circuit-breaker/reset datasets datasets/paris/fetch datasets/paris/verify drain orders orders/quote
             orders/7/retry orders/7/revert orders/7/withdraw peers/paris/ping releases/change releases/repair
             releases releases/preview releases/rollback transfers transfers/quote transfers/7/pause transfers/7/resume
-            watches watches/7/resume confirmations/7 transfers/lists;
+            watches watches/7/resume confirmations/7 transfers/lists schedules/paris/run schedules/paris/pause
+            schedules/paris/resume;
         PATCH orders/7 transfers/7;
         DELETE drain orders/7 transfers/7 watches/7",
     ),
@@ -41,10 +42,11 @@ const ROLES: [(&str, &str); 3] = [
             ml/models ml/models/transport/promote ml/models/transport/rollback ml/retrain pools/rescan rebalance
             restore rollout/pause rollout/promote rollout/resume rollout/rollback rollout/start tunnels validation
             validation/store invitations pairings cluster/invitation-terms;
-        PUT cluster/values/a consensus/cluster exports/paris mode peers/paris pools/paris/evacuation rollout;
+        PUT cluster/values/a consensus/cluster exports/paris mode peers/paris pools/paris/evacuation rollout
+            schedules/paris;
         PATCH cluster/roster/paris config;
         DELETE /api/v1/auth/keys/7 cluster/members cluster/values/a exports/paris hde/baselines peers/paris
-            pools/paris/evacuation tunnels invitations/7",
+            pools/paris/evacuation tunnels invitations/7 schedules/paris",
     ),
 ];
 

@@ -144,8 +144,8 @@ pub(crate) async fn patch(
     Ok(respond(&change))
 }
 
-/// All handlers change the configuration through this function. Only local callers may change peers and exports,
-/// whatever a remote caller's role.
+/// All handlers change the configuration through this function. Only local callers may change peers, exports and
+/// schedules, whatever a remote caller's role.
 pub(crate) async fn set(
     node: Arc<Node>,
     caller: &Caller,
@@ -183,7 +183,7 @@ pub(crate) fn require_local(caller: &Caller) -> Result<(), ApiError> {
         return Ok(());
     }
     crate::http::refuse(
-        "peers and exports can be changed only on the node itself, or through its socket with `ssh -L`",
+        "peers, exports and schedules can be changed only on the node itself, or through its socket with `ssh -L`",
     )
 }
 

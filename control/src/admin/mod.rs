@@ -12,6 +12,7 @@ pub(crate) mod page;
 pub(crate) mod peers_exports;
 pub(crate) mod ping;
 pub(crate) mod rdma;
+pub(crate) mod schedules;
 pub(crate) mod status;
 pub(crate) mod stop;
 pub(crate) mod tunnels;

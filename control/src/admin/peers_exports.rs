@@ -92,13 +92,13 @@ pub(crate) async fn remove_export(
 }
 
 /// Reads the keys that a request states.
-async fn read(headers: &HeaderMap, body: Body) -> Result<Map<String, Value>, ApiError> {
+pub(super) async fn read(headers: &HeaderMap, body: Body) -> Result<Map<String, Value>, ApiError> {
     let mut keys: Map<String, Value> = read_json(headers, body, "an object of keys").await?;
     keys.retain(|_, value| !value.is_null());
     Ok(keys)
 }
 
-async fn change(
+pub(super) async fn change(
     node: Arc<Node>,
     caller: &Caller,
     key: String,

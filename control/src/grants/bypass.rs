@@ -33,6 +33,7 @@ pub(super) fn check(
 ) -> Result<Vec<String>, String> {
     let Some(export) = after.export(name) else { return Ok(Vec::new()) };
     check_hook_locations(export, &after.config.exports)?;
+    check_append_only(export, &after.config.exports)?;
     let known = before.export(name).map(|export| involving(before, export)).unwrap_or_default();
     let mut notes = Vec::new();
     for bypass in involving(after, export) {
@@ -60,6 +61,20 @@ pub(super) fn check(
         notes.push(text);
     }
     Ok(notes)
+}
+
+/// The configuration's own check compares only the paths as they are spelled.
+fn check_append_only(export: &Export, all: &[Export]) -> Result<(), String> {
+    let conflicts = |other: &&Export| {
+        (export.is_undermined_by(other) || other.is_undermined_by(export))
+            && overlaps(&export.path, &other.path)
+    };
+    all.iter().find(conflicts).map_or(Ok(()), |other| {
+        Err(format!(
+            "the directory overlaps that of the export `{}`, so peers could change append-only snapshots; choose a separate one",
+            other.name
+        ))
+    })
 }
 
 /// Whether an upload to this export runs a hook.

@@ -33,6 +33,10 @@ pub(super) fn complete<'a>(
             let detail = format!("{key} is defined in {file}: change it there, then `dwcp config reload`");
             return Err(ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Configured", detail));
         }
+        // A schedule grants nothing, and each request states all its keys.
+        if list == "schedules" {
+            continue;
+        }
         // The loader explains what is wrong with a text that is no entry.
         let Some(request) = text.as_deref().and_then(parse_keys) else { continue };
         let entry = if list == "peers" {
@@ -96,6 +100,10 @@ fn export_entry(current: &Configuration, name: &str, request: &Keys, removed_pee
     entry.insert("peers".to_owned(), peers);
     if request.get("hook").is_some_and(is_empty) {
         entry.remove("hook_timeout");
+    }
+    // No other access mode can be append-only.
+    if request.get("append_only").is_some_and(|hold| !is_empty(hold)) {
+        entry.insert("access".to_owned(), "read-write".into());
     }
     entry.extend(request.clone());
     // An empty value clears a key, and an absent key means the same.
@@ -180,4 +188,4 @@ fn text(value: &Value) -> String {
 
 /// A key of a request, and not of the stored entry. It lets a new fingerprint take over the rights of its name.
 const REPLACE_IDENTITY: &str = "replace_identity";
-const CLEARABLE: [&str; 4] = ["members", "within", "pool", "hook"];
+const CLEARABLE: [&str; 5] = ["members", "within", "pool", "hook", "append_only"];

@@ -36,6 +36,9 @@ pub(crate) struct Terms {
     pub(crate) access: String,
     /// The name that the operator has chosen for the invited node.
     pub(crate) peer: Option<String>,
+    /// The export is append-only, with this hold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) append_only_s: Option<u64>,
 }
 
 /// The node that has accepted an invitation.

@@ -14,13 +14,7 @@ fn hook(directory: &Path, script: &str) -> Hook {
     let installed =
         std::process::Command::new("install").args(["text", "hook"]).current_dir(directory).status();
     assert!(installed.unwrap().success());
-    Hook {
-        program: directory.join("hook"),
-        timeout: TIMEOUT,
-        export: "data".to_owned(),
-        writable_exports: Vec::new(),
-        variables: Vec::new(),
-    }
+    Hook { program: Program::new(directory.join("hook"), TIMEOUT, &[]), export: "data".to_owned() }
 }
 
 #[tokio::test]

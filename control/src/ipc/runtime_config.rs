@@ -47,6 +47,7 @@ pub(super) fn send(
                 peers: &peers,
                 privileged: export.privileged,
                 has_hook: !export.hook.as_os_str().is_empty(),
+                append_only_s: export.append_only.map_or(0, |hold| hold.as_secs().max(1)),
             }),
         )?;
     }
@@ -260,6 +261,7 @@ mod tests {
             peers: &peers,
             privileged: false,
             has_hook: false,
+            append_only_s: 0,
         };
         Setup::Export(export).encode(&mut vec![0; ipc::ENVELOPE_MAX]).unwrap();
     }

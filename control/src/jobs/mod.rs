@@ -39,7 +39,7 @@ use std::sync::Arc;
 
 use dwcp_api::TransferState;
 use dwcp_outcome::{Cause, CauseKind};
-use dwcp_resilience::RetryPolicy;
+use dwcp_resilience::{Admission, Refusal, RetryPolicy};
 use tokio::sync::{oneshot, watch};
 
 use active_job::{ActiveJob, Phase};
@@ -267,6 +267,11 @@ impl Jobs {
         self.active.get(&id).map(|job| job.changed.subscribe())
     }
 
+    /// Whether the node accepts a new job now.
+    pub(crate) fn admit(&self, is_enabled: bool) -> Result<(), Refusal> {
+        Admission { active_max: JOBS_ACTIVE_MAX }.admit(is_enabled, self.is_draining(), self.active())
+    }
+
     /// Creates a job from a validated request. The returned channel reports whether it was stored.
     pub(crate) fn create(
         &mut self,
@@ -322,6 +327,8 @@ impl Jobs {
 
 /// The start of the idempotency key of each job of a stored watch. A client's key cannot contain a colon.
 pub(crate) const WATCH_KEY_PREFIX: &str = "watch:";
+/// The same for the runs of schedules.
+pub(crate) const SCHEDULE_KEY_PREFIX: &str = "schedule:";
 /// The limit of unfinished jobs.
 pub(crate) const JOBS_ACTIVE_MAX: usize = 1000;
 

@@ -2,7 +2,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
-use dwcp_api::WorkReport;
+use dwcp_api::{IncomingSchedule, Schedule, WorkReport};
 use dwcp_member::fleet::reports::Metrics;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
@@ -38,6 +38,8 @@ struct NodeCollector {
 pub(crate) struct Answers {
     pub(crate) fleet: Option<Metrics>,
     pub(crate) blocked: Vec<WorkReport>,
+    pub(crate) schedules: Vec<Schedule>,
+    pub(crate) incoming_schedules: Vec<IncomingSchedule>,
     /// Who the answers are for.
     pub(crate) audience: Audience,
 }
@@ -91,6 +93,8 @@ impl Collector for NodeCollector {
         prediction::prediction(&mut page, &handle.scheduler.predictions, now);
         gossip::gossip(&mut page, &handle.fleet.gossip);
         super::work::work(&mut page, &handle.node, &self.answers.blocked);
+        super::schedules::own(&mut page, &self.answers.schedules);
+        super::schedules::incoming(&mut page, &self.answers.incoming_schedules);
         if let Some(fleet) = &self.answers.fleet {
             super::orders::orders(&mut page, fleet, self.answers.audience);
             super::deadlines::deadlines(&mut page, fleet);

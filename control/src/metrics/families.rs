@@ -206,6 +206,17 @@ families! {
     "dwcp_order_promises_at_risk" Gauge "Unfinished orders of the cluster whose promised deadline is at risk or has passed.";
     "dwcp_order_promises_total" Counter "Promised deadlines of the cluster's orders, by result: kept or broken. Every member counts all orders.";
     "dwcp_order_etas_total" Counter "Finished orders of the cluster, by whether the 95 % interval of their first ETA covered or missed their end.";
+    "dwcp_schedule_overdue" Gauge "1 if a due run of the schedule has not succeeded in time.";
+    "dwcp_schedule_failed" Gauge "1 if the schedule's last run has failed or was partial, or its settings cannot work.";
+    "dwcp_schedule_paused" Gauge "1 while the schedule is paused.";
+    "dwcp_schedule_running" Gauge "1 during a run of the schedule.";
+    "dwcp_schedule_next_run_timestamp_seconds" Gauge "The schedule's next due time.";
+    "dwcp_schedule_last_success_timestamp_seconds" Gauge "The end of the schedule's last successful run; 0 before the first.";
+    "dwcp_schedule_last_success_duration_seconds" Gauge "The duration of that run, with its commands.";
+    "dwcp_schedule_last_success_size_bytes" Gauge "The size of the files in the sources of that run.";
+    "dwcp_schedule_last_success_wire_bytes" Gauge "The bytes that that run has put on the wire.";
+    "dwcp_incoming_schedule_overdue" Gauge "1 if no complete run of a peer's schedule has arrived in time.";
+    "dwcp_incoming_schedule_last_success_timestamp_seconds" Gauge "When the last complete run of a peer's schedule arrived; 0 before the first.";
     "dwcp_work_blocked" Gauge "Work that cannot advance, by kind and cause; absent at zero. Paused work, and work that waits for its turn, are not counted.";
     "dwcp_work_failed_total" Counter "Failures of work, by kind and cause; absent at zero.";
     "dwcp_release_sites" Gauge "Sites of the cluster by destination, and by their state relative to its release.";

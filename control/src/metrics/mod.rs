@@ -16,6 +16,7 @@ mod placement;
 mod prediction;
 mod rollout;
 mod scheduler;
+mod schedules;
 mod selector;
 mod swarm;
 mod work;
@@ -35,6 +36,7 @@ use crate::monitoring::stats::{HostLimits, HttpStats};
 use crate::node::Node;
 use crate::rollout::RolloutHandle;
 use crate::scheduler::SchedulerHandle;
+use crate::schedules::SchedulesHandle;
 use crate::selector::SelectorHandle;
 
 /// The features that a scrape reads.
@@ -42,6 +44,7 @@ pub(crate) struct MetricsHandle {
     pub(crate) node: Arc<Node>,
     pub(crate) fleet: Arc<Fleet>,
     pub(crate) scheduler: Arc<SchedulerHandle>,
+    pub(crate) schedules: Arc<SchedulesHandle>,
     pub(crate) rollout: Arc<RolloutHandle>,
     pub(crate) selector: Arc<SelectorHandle>,
     pub(crate) health: Arc<HealthHandle>,
@@ -65,7 +68,11 @@ pub(crate) async fn metrics(
     }
     let fleet = handle.fleet.core.query(dwcp_member::fleet::reports::metrics).await;
     let blocked = crate::unattended::blocked(&handle.fleet).await;
-    let text = collector::render(&handle, collector::Answers { fleet, blocked, audience });
+    let (schedules, incoming_schedules) = handle.schedules.known().await;
+    let text = collector::render(
+        &handle,
+        collector::Answers { fleet, blocked, schedules, incoming_schedules, audience },
+    );
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 

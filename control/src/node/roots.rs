@@ -35,6 +35,18 @@ impl Node {
         }
     }
 
+    /// Has the dataplane remember the mount points of a schedule's local paths, as a run would.
+    pub(crate) async fn remember_mounts(&self, paths: &[PathText], direction: Direction) -> io::Result<()> {
+        let Some(roots) = &self.files.roots else { return Ok(()) };
+        let (runtime, paths) = (roots.runtime.clone(), join_paths(paths));
+        let remember = move || {
+            let request =
+                PinPaths { job: 0, are_sources: direction == Direction::Send, deletes: false, paths: &paths };
+            PathClient::connect(&runtime, PIN_TIMEOUT)?.remember(request)
+        };
+        tokio::task::spawn_blocking(remember).await?
+    }
+
     /// Stores the pins of a watch's sources for the dataplane. This must precede the creation of each of its jobs.
     pub(crate) async fn store_watch_pins(&self, key: u64, pins: Vec<u8>) -> io::Result<()> {
         let files = JobFiles::of_watched_sources(&self.files.state_dir, key);

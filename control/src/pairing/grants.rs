@@ -2,8 +2,9 @@
 //!
 //! A peer that pairing adds has `named_only`, so an export for `all` peers and a tunnel rule for `*` do not include it.
 use std::path::Path;
+use std::time::Duration;
 
-use dwcp_config::{Changes, Export, ExportPeers, Identity, Peer};
+use dwcp_config::{Changes, Export, ExportPeers, Identity, Peer, show_duration};
 use serde_json::json;
 
 use crate::grants::ledger::Terms;
@@ -19,6 +20,13 @@ impl Terms {
             return Some(format!(
                 "uses the name `{export}` for {access} access to {path}, so pass --name NAME"
             ));
+        }
+        if is_same_directory
+            && self.append_only_s != open.append_only_s
+            && self.access != "read"
+            && open.access != "read"
+        {
+            return Some("has another --append-only for this directory".to_owned());
         }
         let is_nested = !is_same_directory && overlaps(Path::new(&self.path), Path::new(&open.path));
         is_nested.then(|| format!("is for {}, which overlaps this directory", open.path))
@@ -61,7 +69,12 @@ impl Configuration {
         let entry = match self.export(&terms.export) {
             None => {
                 self.check_hook_kept(terms)?;
-                json!({"path": terms.path, "access": terms.access, "peers": peer_list(&[name])}).to_string()
+                let mut entry =
+                    json!({"path": terms.path, "access": terms.access, "peers": peer_list(&[name])});
+                if let Some(hold_s) = terms.append_only_s {
+                    entry["append_only"] = show_duration(Duration::from_secs(hold_s)).into();
+                }
+                entry.to_string()
             }
             Some(export) => {
                 let mut names: Vec<&str> =
@@ -184,6 +197,14 @@ impl Configuration {
             }
             _ if export.privileged => "is privileged".to_owned(),
             _ if access != terms.access => format!("has --access {access}"),
+            _ if terms
+                .append_only_s
+                .is_some_and(|hold_s| export.append_only != Some(Duration::from_secs(hold_s))) =>
+            {
+                export.append_only.map_or("is not append-only".to_owned(), |hold| {
+                    format!("has --append-only {}", show_duration(hold))
+                })
+            }
             ExportPeers::All => "is for all peers, which never includes an invited one".to_owned(),
             ExportPeers::Only(names) => return Ok(names),
         };
@@ -228,7 +249,7 @@ mod tests {
     }
 
     fn terms(export: &str) -> Terms {
-        Terms { export: export.into(), path: "/srv/in".into(), access: "write".into(), peer: None }
+        Terms { export: export.into(), path: "/srv/in".into(), access: "write".into(), ..Terms::default() }
     }
 
     #[test]

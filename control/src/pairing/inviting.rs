@@ -18,12 +18,16 @@ use crate::node::{ConfigEdit, node_id};
 use crate::settings::Persist;
 
 impl PairingHandle {
-    pub(super) fn invite(&self, request: PeerInvitationRequest) -> Result<PeerInvitation, ApiError> {
+    pub(super) fn invite(
+        &self,
+        request: PeerInvitationRequest,
+        append_only_s: Option<u64>,
+    ) -> Result<PeerInvitation, ApiError> {
         let lifetime_s = request.expires_in_seconds.unwrap_or(LIFETIME_DEFAULT_S);
         if !(1..=LIFETIME_MAX_S).contains(&lifetime_s) {
             return Err(ApiError::unprocessable("an invitation's lifetime must be from 1 second to 30 days"));
         }
-        let terms = terms(&request).map_err(ApiError::unprocessable)?;
+        let terms = Terms { append_only_s, ..terms(&request).map_err(ApiError::unprocessable)? };
         let config = &self.node.settings().config;
         let addresses = addresses(request.addresses, config.peer_listen).map_err(ApiError::unprocessable)?;
         self.node.check_apart_from_own_files(Path::new(&terms.path)).map_err(ApiError::unprocessable)?;
@@ -170,7 +174,8 @@ impl PairingHandle {
     }
 
     pub(super) fn describe(&self, ledger: &Ledger, record: &Record) -> PeerInvitation {
-        let (Terms { export, path, access, peer }, holder) = (record.terms.clone(), record.holder.as_ref());
+        let (Terms { export, path, access, peer, .. }, holder) =
+            (record.terms.clone(), record.holder.as_ref());
         PeerInvitation {
             schema: PeerInvitation::SCHEMA,
             id: record.id().to_owned(),
@@ -238,7 +243,7 @@ fn terms(request: &PeerInvitationRequest) -> Result<Terms, String> {
     if !["read", "write", "read-write"].contains(&access.as_str()) {
         return Err("the access must be read, write or read-write".to_owned());
     }
-    Ok(Terms { export, path: request.path.clone(), access, peer: request.peer.clone() })
+    Ok(Terms { export, path: request.path.clone(), access, peer: request.peer.clone(), append_only_s: None })
 }
 
 fn addresses(requested: Vec<String>, listen: SocketAddr) -> Result<Vec<String>, String> {

@@ -3,12 +3,13 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{
-    AccessList, Pairing, PairingRequest, PeerInvitation, PeerInvitationList, PeerInvitationRequest,
-    PeerInvitationState, Problem, paths,
+    AccessList, Pairing, PairingRequest, PeerInvitation, PeerInvitationList, PeerInvitationQuery,
+    PeerInvitationRequest, PeerInvitationState, Problem, paths,
 };
 
 use super::PairingHandle;
@@ -37,17 +38,20 @@ pub(crate) async fn list(State(handle): State<Arc<PairingHandle>>) -> Result<Res
 
 /// Creates an invitation with which one node becomes a peer and gets access to one directory. Local callers only.
 #[utoipa::path(post, path = paths::INVITATIONS, tag = "configuration", request_body = PeerInvitationRequest,
+    params(PeerInvitationQuery),
     responses((status = 201, body = PeerInvitation), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(crate) async fn invite(
     State(handle): State<Arc<PairingHandle>>,
     Extension(caller): Extension<Caller>,
+    query: Result<Query<PeerInvitationQuery>, QueryRejection>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     require_local(&caller)?;
     let request: PeerInvitationRequest = read_json(&headers, body, "a request for an invitation").await?;
-    let invitation = run_blocking(move || handle.invite(request)).await??;
+    let invitation = run_blocking(move || handle.invite(request, query.append_only_seconds)).await??;
     let PeerInvitation { id, access, export, path, expires_at, .. } = &invitation;
     let detail = format!("{id}: {access} access to {export} ({path}), until {expires_at}");
     Ok(changed(json(StatusCode::CREATED, &invitation), detail))

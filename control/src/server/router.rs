@@ -9,8 +9,8 @@ use utoipa_axum::routes;
 use super::{fallback, middleware, openapi, roster};
 use crate::app::App;
 use crate::{
-    admin, cluster, fleet, health, metrics, models, pairing, prediction, rollout, selector, transfers,
-    validation, watches,
+    admin, cluster, fleet, health, metrics, models, pairing, prediction, rollout, schedules, selector,
+    transfers, validation, watches,
 };
 
 /// Builds the router. [`openapi`] is generated from the annotations on the handlers.
@@ -180,6 +180,15 @@ pub(super) fn documented() -> OpenApiRouter<App> {
         .routes(routes!(admin::tunnels::list, admin::tunnels::add, admin::tunnels::remove))
         .routes(routes!(transfers::routes::confirmations::confirm))
         .routes(routes!(watches::routes::list, watches::routes::create))
+        .routes(routes!(schedules::routes::list))
+        .routes(routes!(
+            schedules::routes::show,
+            admin::schedules::set_schedule,
+            admin::schedules::remove_schedule
+        ))
+        .routes(routes!(schedules::routes::run))
+        .routes(routes!(schedules::routes::pause))
+        .routes(routes!(schedules::routes::resume))
         .routes(routes!(watches::routes::resume_watch))
         .routes(routes!(watches::routes::remove))
 }

@@ -1,14 +1,15 @@
-//! Compares `peers:` and `exports:` entry by entry, for change reports and the audit log. Comparing counts would miss a
+//! Compares the lists entry by entry, for change reports and the audit log. Comparing counts would miss a
 //! changed fingerprint.
 use std::collections::BTreeMap;
 
 use dwcp_api::KeyChange;
-use dwcp_config::{Config, EXPORT_KEYS, Export, Key, PEER_KEYS, Peer};
+use dwcp_config::{Config, EXPORT_KEYS, Export, Key, PEER_KEYS, Peer, SCHEDULE_KEYS, ScheduledJob};
 
 /// Lists added and removed entries, and the changed keys of the others, such as `peers.paris.identity`.
 pub(super) fn changes(before: &Config, after: &Config) -> Vec<KeyChange> {
     let mut changes = compare("peers", PEER_KEYS, &peers(before), &peers(after));
     changes.extend(compare("exports", EXPORT_KEYS, &exports(before), &exports(after)));
+    changes.extend(compare("schedules", SCHEDULE_KEYS, &schedules(before), &schedules(after)));
     changes
 }
 
@@ -21,6 +22,10 @@ fn peers(config: &Config) -> Entries<'_, Peer> {
 
 fn exports(config: &Config) -> Entries<'_, Export> {
     config.exports.iter().map(|export| (export.name.as_str(), export)).collect()
+}
+
+fn schedules(config: &Config) -> Entries<'_, ScheduledJob> {
+    config.schedules.iter().map(|job| (job.name.as_str(), job)).collect()
 }
 
 fn compare<T: 'static>(

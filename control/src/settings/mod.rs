@@ -230,7 +230,7 @@ pub(crate) fn load_last_good(sources: &Sources, load_error: Diagnostics) -> Opti
     let text = std::fs::read_to_string(path).ok()?;
     let (config, unknown) = dwcp_config::parse_known(&text, &path.display().to_string()).ok()?;
     // The saved file lists every key, including those that had default values.
-    let keys = dwcp_config::KEYS.iter().map(|key| key.name).chain(["peers", "exports"]);
+    let keys = dwcp_config::KEYS.iter().map(|key| key.name).chain(["peers", "exports", "schedules"]);
     Some(Settings {
         config,
         source: sources.file.clone(),

@@ -1,6 +1,6 @@
 //! Prepares the database for a return to the last release.
 use super::database::Database;
-use super::{Location, StoreError, peer_identities, postgres, restricted_work, schema, sqlite};
+use super::{Location, StoreError, peer_identities, postgres, restricted_work, schedules, schema, sqlite};
 
 /// Converts the database for the release that has the schema `target`.
 ///
@@ -20,7 +20,7 @@ pub(crate) fn downgrade(location: &Location, target: usize) -> Result<(), StoreE
         Location::Server { server, .. } => (postgres::open(server)?, server.name()),
     };
     // The last release would not keep the rows of these tables up to date.
-    for statement in [peer_identities::DROP, restricted_work::DROP] {
+    for statement in [peer_identities::DROP, restricted_work::DROP, schedules::DROP] {
         database.execute(statement, &[]).map_err(|fault| StoreError::unusable(&name, &fault))?;
     }
     Ok(())

@@ -18,6 +18,7 @@ mod performance;
 mod postgres;
 mod restored_work;
 mod restricted_work;
+mod schedules;
 mod schema;
 mod sqlite;
 #[cfg(test)]
@@ -45,6 +46,7 @@ use database::{Database, Fault};
 pub(crate) use downgrade::downgrade;
 pub(crate) use open::Location;
 pub(crate) use postgres::Server;
+pub(crate) use schedules::StoredSchedule;
 use trims::Trims;
 pub(crate) use watches::StoredWatch;
 

@@ -1,12 +1,12 @@
-//! Edits a backup before it becomes the store, so that it starts no transfer and no watch. Its work may have ended or
-//! been cancelled since, and the files at either end may no longer be the ones for which it was meant.
+//! Edits a backup before it becomes the store, so that it starts no transfer, watch or schedule. Its work may have ended
+//! or been cancelled since, and the files at either end may no longer be the ones for which it was meant.
 use dwcp_abi::wire::{SyncFlag, TreeOptions};
 use dwcp_api::{PausedWork, SafeguardedRequest, TransferState};
 use dwcp_outcome::{Cause, CauseKind};
 
 use super::database::{Database, Fault, atomically};
 use super::{StoredWatch, jobs, watches};
-use crate::jobs::{JobRecord, JobRequest, WATCH_KEY_PREFIX, summary};
+use crate::jobs::{JobRecord, JobRequest, SCHEDULE_KEY_PREFIX, WATCH_KEY_PREFIX, summary};
 
 /// Gives each unfinished job of the backup the state that it has in the previous store. A job that has ended thus stays
 /// ended, and the others repeat no attempt number.
@@ -26,7 +26,7 @@ pub(super) fn copy_job_states(previous: &mut dyn Database, backup: &mut dyn Data
     })
 }
 
-/// Pauses all watches and unfinished jobs, and ends the jobs that an operator could not resume.
+/// Pauses all watches, schedules and unfinished jobs, and ends the jobs that an operator could not resume.
 pub(super) fn pause(backup: &mut dyn Database, now_ms: u64) -> Result<(), Fault> {
     atomically(backup, |backup| {
         for mut job in jobs::unfinished(backup)? {
@@ -40,6 +40,7 @@ pub(super) fn pause(backup: &mut dyn Database, now_ms: u64) -> Result<(), Fault>
             }
             jobs::update(backup, &job)?;
         }
+        backup.execute("UPDATE schedules SET is_paused = 1", &[])?;
         backup.execute("UPDATE watches SET is_paused = 1", &[]).map(drop)
     })
 }
@@ -76,6 +77,8 @@ fn forced_end(job: &JobRecord) -> Option<(TransferState, &'static str)> {
         Some((TransferState::Failed, "a stream cannot be restored from a backup; start it again"))
     } else if job.key.as_ref().is_some_and(|key| key.starts_with(WATCH_KEY_PREFIX)) {
         Some((TransferState::Cancelled, "its watch was restored, and compares everything when it is resumed"))
+    } else if job.key.as_ref().is_some_and(|key| key.starts_with(SCHEDULE_KEY_PREFIX)) {
+        Some((TransferState::Cancelled, "its schedule was restored from a backup, and is paused"))
     } else {
         None
     }

@@ -17,6 +17,7 @@ pub(super) fn migrate(database: &mut dyn Database, name: &str) -> Result<(), Sto
         database.migrate(step, number + 1).map_err(unusable)?;
     }
     database.execute(super::restricted_work::CREATE, &[]).map_err(unusable)?;
+    database.execute(super::schedules::CREATE, &[]).map_err(unusable)?;
     database.execute(super::peer_identities::CREATE, &[]).map(drop).map_err(unusable)
 }
 
@@ -39,7 +40,7 @@ pub(super) fn for_postgres(sql: &str) -> String {
 }
 
 /// The tables that a backup copies.
-pub(super) const TABLES: [&str; 10] = [
+pub(super) const TABLES: [&str; 11] = [
     "jobs",
     "api_keys",
     "audit",
@@ -50,6 +51,7 @@ pub(super) const TABLES: [&str; 10] = [
     "watches",
     "peer_identities",
     "restricted_work",
+    "schedules",
 ];
 
 /// The number of migrations. Each new one needs its inverse in `downgrade`.

@@ -46,6 +46,9 @@ const MAP: &[(&str, &[&str])] = &[
             "models",
             "outcome",
             "resilience",
+            // A schedule has the options of `dwcp sync`. Only the simulation of a year uses `fstree` directly.
+            "rsync",
+            "fstree",
             "scheduler",
             "sys",
             "version",

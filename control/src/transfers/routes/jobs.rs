@@ -13,10 +13,10 @@ use dwcp_api::{
     Problem, SafeguardedRequest, Transfer, TransferChange, TransferId, TransferList, TransferQuery, paths,
 };
 use dwcp_job_adapter::check::{Invalid, check_limit, check_paths, check_request, check_size};
-use dwcp_resilience::{Admission, Refusal};
+use dwcp_resilience::Refusal;
 
 use crate::http::{ApiError, Caller, ListLimit, changed, idempotency_key, json, read_json, read_json_up_to};
-use crate::jobs::{CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats, PinnedAt};
+use crate::jobs::{CommandResult, JobRequest, LiveStats, PinnedAt};
 use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::store::PageQuery;
@@ -69,8 +69,7 @@ pub(crate) async fn create(
         if key.as_ref().is_some_and(|key| state.jobs.find_key(key).is_some()) {
             return Err(conflict("another request with this Idempotency-Key is in progress; retry"));
         }
-        let admission = Admission { active_max: JOBS_ACTIVE_MAX };
-        admission.admit(is_enabled, state.jobs.is_draining(), state.jobs.active()).map_err(refused)?;
+        state.jobs.admit(is_enabled).map_err(refused)?;
         let pinned_at = if has_watch_pins { PinnedAt::Owner } else { PinnedAt::Neither };
         Ok(state.jobs.create(Arc::clone(&request), key, pinned_at, now))
     });
@@ -200,7 +199,7 @@ fn resolve_peer(handle: &TransfersHandle, peer: &str) -> Result<String, ApiError
     Err(failure.with_nearest(nearest))
 }
 
-fn refused(refusal: Refusal) -> ApiError {
+pub(crate) fn refused(refusal: Refusal) -> ApiError {
     match refusal {
         Refusal::Disabled => ApiError::refused("the node is disabled (enabled: false in the configuration)"),
         Refusal::Draining => ApiError::refused(

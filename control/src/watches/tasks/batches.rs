@@ -6,10 +6,10 @@ use anyhow::{Context as _, ensure};
 use dwcp_api::watcher::BatchEnd;
 use dwcp_api::{ChangeBatch, Transfer, TransferId, WatchState};
 use dwcp_outcome::{Cause, CauseKind};
-use dwcp_resilience::{Admission, Refusal};
+use dwcp_resilience::Refusal;
 
 use super::{RECONNECT_PAUSE, standing};
-use crate::jobs::{JOBS_ACTIVE_MAX, JobOptions, JobRequest, LiveStats, PinnedAt, WATCH_KEY_PREFIX};
+use crate::jobs::{JobOptions, JobRequest, LiveStats, PinnedAt, WATCH_KEY_PREFIX};
 use crate::util::{lock, unix_ms};
 use crate::watches::{ActiveWatch, WatchesHandle};
 
@@ -133,8 +133,7 @@ impl Batches {
         let admitted = handle.node.change(|state, now| {
             // The job gets the peer's present identity, so that is checked under the same lock.
             watch.check_peer(&state.jobs)?;
-            let admission = Admission { active_max: JOBS_ACTIVE_MAX };
-            let admitted = admission.admit(is_enabled, state.jobs.is_draining(), state.jobs.active());
+            let admitted = state.jobs.admit(is_enabled);
             Ok::<_, Cause>(
                 admitted.map(|()| state.jobs.create(Arc::clone(&request), Some(key), pinned_at, now)),
             )
