@@ -107,7 +107,7 @@ fn added(document: &ConfigDocument) -> Option<Overrides> {
             added.insert(key.name.to_owned(), Some(text));
         }
     }
-    for list in ["peers", "exports"] {
+    for list in ["peers", "exports", "schedules"] {
         for entry in document.config[list].as_array().into_iter().flatten() {
             let mut entry = entry.as_object()?.clone();
             let key = format!("{list}.{}", entry.remove("name")?.as_str()?);

@@ -13,6 +13,7 @@ mod peers;
 mod placement;
 mod releases;
 mod rollout;
+mod schedules;
 mod service;
 mod transfers;
 mod validate;
@@ -55,6 +56,7 @@ pub(crate) use releases::{
     ReleasesCommand, ReleasesList, RollBack,
 };
 pub(crate) use rollout::{Rollout, RolloutStart};
+pub(crate) use schedules::{NewSchedule, Schedules, SchedulesCommand, SnapshotRestore, Snapshots};
 pub(crate) use service::{Grant, ReloadService, Upgrade};
 pub(crate) use transfers::{
     AnyTransferId, ChangeTransfer, Fetch, Following, Job, Progress, Send, Transfers, TransfersCommand,
@@ -137,6 +139,13 @@ pub(crate) enum Command {
     Check(CheckArguments),
     /// List, resume and remove the watches that `dwcp sync --watch --detach` has stored
     Watches(Watches),
+    /// Add, list, run, pause and remove transfers that the node starts by itself, such as a nightly backup
+    Schedules(Schedules),
+    /// List the snapshots that --retain has made, and restore files from them
+    Snapshots {
+        #[command(subcommand)]
+        command: Snapshots,
+    },
     /// Accept a changed disk, mount or route, which a job has refused
     #[command(
         after_help = "Run it as the user who runs the job, on the host that the refusal names. Then run the job again."

@@ -54,6 +54,9 @@ pub(crate) struct NewInvitation {
     /// Whether the invited node may fetch (read), send (write), or both
     #[arg(long, default_value = "read-write", value_parser = PossibleValuesParser::new(["read", "write", "read-write"]))]
     pub(crate) access: String,
+    /// Let the node only add and read snapshots, each of which stays at least this long, such as 30d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "access")]
+    pub(crate) append_only: Option<Duration>,
     /// Name of the export, as used in berlin:NAME/subdir [default: the directory's name]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
@@ -111,8 +114,8 @@ pub(crate) enum Exports {
     List,
     /// Export a directory to peers or cluster members, persistently
     ///
-    /// An existing export keeps each option that you omit. An empty value, as in --hook=, clears --peer, --members, --within
-    /// or --hook.
+    /// An existing export keeps each option that you omit. An empty value, as in --hook=, clears --peer, --members, --within,
+    /// --hook or --append-only.
     Add(Box<NewExport>),
     /// Remove an export; transfers that use it are stopped
     Remove {
@@ -150,6 +153,9 @@ pub(crate) struct NewExport {
     /// Kill the hook after this time [default: 1m]
     #[arg(long, value_name = "DURATION")]
     pub(crate) hook_timeout: Option<String>,
+    /// Let peers only add and read snapshots, each of which stays at least this long, such as 30d
+    #[arg(long, value_name = "DURATION", conflicts_with = "pool")]
+    pub(crate) append_only: Option<String>,
     /// Create the directory for the node's user if it is missing
     #[arg(long)]
     pub(crate) create: bool,

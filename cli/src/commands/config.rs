@@ -377,6 +377,7 @@ pub(super) fn validate(
     context: &Context,
     result: Result<dwcp_config::Loaded, dwcp_config::Diagnostics>,
 ) -> Result<Code, CliError> {
+    let result = result.and_then(|loaded| super::schedules::check_options(&loaded.config).map(|()| loaded));
     let code = if result.is_ok() { Code::Ok } else { Code::Configuration };
     if context.json {
         output::json(&validation(&result))?;

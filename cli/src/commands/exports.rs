@@ -33,6 +33,7 @@ async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
         pool,
         hook,
         hook_timeout,
+        append_only,
         create,
         allow_missing,
     } = export;
@@ -49,7 +50,7 @@ async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
     let peers = Some(peers).filter(|peers| !peers.is_empty());
     let mut entry = json!({
         "path": path, "access": access, "peers": peers, "members": members, "within": within, "hook": hook,
-        "hook_timeout": hook_timeout,
+        "hook_timeout": hook_timeout, "append_only": append_only,
     });
     if let Some(size) = pool {
         // The doctor and the listing then show that the node writes there.
@@ -104,6 +105,7 @@ fn render(exports: &[Value]) -> String {
         ("MEMBERS", "members"),
         ("WITHIN", "within"),
         ("POOL", "pool"),
+        ("APPEND-ONLY", "append_only"),
         ("PATH", "path"),
     ];
     let is_used = |key: &str| key == "peers" || exports.iter().any(|export| cell(export, key).is_some());

@@ -40,7 +40,9 @@ mod producer;
 mod reload_service;
 mod report;
 mod rollout;
+mod schedules;
 mod send_fetch;
+mod snapshots;
 mod stats;
 mod status;
 mod stream;
@@ -77,6 +79,8 @@ async fn dispatch(context: Context, command: Command) -> Result<Code, CliError> 
         Command::Send(arguments) => send_fetch::send(&context, &arguments).await,
         Command::Fetch(arguments) => send_fetch::fetch(&context, &arguments).await,
         Command::Transfers(arguments) => transfers::run(&context, arguments).await,
+        Command::Schedules(arguments) => schedules::run(&context, arguments).await,
+        Command::Snapshots { command } => snapshots::run(&context, command).await,
         Command::Fleet { all } => fleet::view::run(&context, all).await,
         Command::Copy(arguments) => fleet::orders::copy(&context, &arguments).await,
         Command::Replicate(arguments) => fleet::orders::replicate(&context, &arguments).await,

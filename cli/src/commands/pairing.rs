@@ -18,7 +18,7 @@ use crate::table::{Align, Table};
 use crate::units;
 
 pub(super) async fn invite(context: &Context, arguments: NewInvitation) -> Result<Code, CliError> {
-    let NewInvitation { directory, access, name, peer, address, expires } = arguments;
+    let NewInvitation { directory, access, append_only, name, peer, address, expires } = arguments;
     let if_missing = if access == "read" { IfMissing::Refuse("check the path") } else { IfMissing::Create };
     let directory = ExportDirectory::open(context, &directory, if_missing)?;
     if let Some(obstacle) = directory.obstacle(context, &access) {
@@ -34,13 +34,23 @@ pub(super) async fn invite(context: &Context, arguments: NewInvitation) -> Resul
         addresses: address,
         expires_in_seconds: Some(lifetime_s),
     };
-    let invitation = context.client()?.invite_peer(&request).await.map_err(explain)?;
+    let client = context.client()?;
+    let invitation = match append_only {
+        Some(hold) => {
+            // A daemon that is older than this command would ignore the query, and grant full access.
+            client.schedules().await?;
+            client.invite_peer_append_only(&request, hold.as_secs()).await
+        }
+        None => client.invite_peer(&request).await,
+    };
+    let invitation = invitation.map_err(explain)?;
     directory.keep(context);
     if context.json {
         return output::json(&invitation).map(|()| Code::Ok);
     }
     let PeerInvitation { id, access, path, addresses, token, .. } = &invitation;
-    context.note(&format!("invitation {id} lets one node {} {}", verb(access), plain(path)));
+    let verb = if append_only.is_some() { "add snapshots to" } else { verb(access) };
+    context.note(&format!("invitation {id} lets one node {verb} {}", plain(path)));
     if !is_address_chosen {
         context
             .note(&format!("that node will dial {}; --address changes that", plain(&addresses.join(" or "))));

@@ -170,7 +170,10 @@ const SYNC_OPTIONS: [(&str, &str); 7] = [
 /// Every command, except the older spellings of `transfers pause` and the like. The compatibility test finds the
 /// commands under the headings that start with `Commands`.
 const GROUPS: [(&str, &str); 5] = [
-    ("Commands to move data", "sync send fetch ls check transfers watches confirm tunnel vm"),
+    (
+        "Commands to move data",
+        "sync send fetch ls check transfers schedules snapshots watches confirm tunnel vm",
+    ),
     (
         "Commands to set up a node",
         "server identity peers exports access grant reload-service config tune auth cert completion man",

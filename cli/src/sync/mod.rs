@@ -2,6 +2,7 @@
 //!
 //! `transfer`, `list` and `diff` each run one kind of plan. They open a `route`, which is the configured node or a pair
 //! of temporary nodes, and `follow` ordinary transfers there. `hosts` supplies the facts that a plan depends on.
+mod browse;
 mod diff;
 mod earlier_runs;
 mod file_selection;
@@ -17,6 +18,7 @@ use dwcp_rsync::Plan;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
+pub(crate) use browse::{Browser, try_quietly};
 pub(crate) use diff::check;
 pub(crate) use earlier_runs::check_before_rsync;
 pub(crate) use follow::report::with_report;

@@ -62,7 +62,9 @@ impl Redaction {
         for (key, mut origin) in std::mem::take(origins) {
             self.value("origins", "", &mut origin);
             let key = match key.split_once('.') {
-                Some((list @ ("peers" | "exports"), name)) => format!("{list}.{}", self.placeholder(name)),
+                Some((list @ ("peers" | "exports" | "schedules"), name)) => {
+                    format!("{list}.{}", self.placeholder(name))
+                }
                 Some(_) | None => key,
             };
             origins.insert(key, origin);
