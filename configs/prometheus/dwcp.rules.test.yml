@@ -483,3 +483,29 @@ tests:
       - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
         eval_time: 40m
         exp_samples: []
+  - name: a schedule fails, becomes overdue and is removed, and a receiver misses its sender
+    interval: 30s
+    input_series:
+      - {series: 'dwcp_schedule_failed{job="dwcp",instance="paris",schedule="nightly"}', values: '0x9 1x29 stale'}
+      - {series: 'dwcp_schedule_overdue{job="dwcp",instance="paris",schedule="nightly"}', values: '0x19 1x19 stale'}
+      - {series: 'dwcp_incoming_schedule_overdue{job="dwcp",instance="berlin",peer="oslo",schedule="mail"}', values: '0x29 1x29'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 4m
+        exp_samples: []
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="DWCPScheduleFailed", instance="paris"}', value: 1}
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="DWCPScheduleOverdue", instance="paris"}', value: 1}
+    alert_rule_test:
+      - eval_time: 21m
+        alertname: DWCPScheduleOverdue
+        exp_alerts:
+          - exp_labels: {severity: warning, priority: P1, job: dwcp, instance: berlin, peer: oslo, schedule: mail}
+            exp_annotations:
+              summary: The schedule mail of oslo is overdue
+              runbook_url: docs/runbook.md#dwcpscheduleoverdue

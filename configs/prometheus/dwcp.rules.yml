@@ -29,6 +29,12 @@ groups:
         expr: dwcp_dataplane_heartbeat_age_seconds or (dwcp:dataplane_heartbeat_age_seconds:held and on (instance, job) dwcp:scrape_missed)
       - record: dwcp:release_sites:held
         expr: dwcp_release_sites or (dwcp:release_sites:held and on (instance, job) dwcp:scrape_missed)
+      - record: dwcp:schedule_overdue:held
+        expr: dwcp_schedule_overdue or (dwcp:schedule_overdue:held and on (instance, job) dwcp:scrape_missed)
+      - record: dwcp:schedule_failed:held
+        expr: dwcp_schedule_failed or (dwcp:schedule_failed:held and on (instance, job) dwcp:scrape_missed)
+      - record: dwcp:incoming_schedule_overdue:held
+        expr: dwcp_incoming_schedule_overdue or (dwcp:incoming_schedule_overdue:held and on (instance, job) dwcp:scrape_missed)
       - record: dwcp:scrape_duration_seconds:held
         expr: (scrape_duration_seconds{job=~"dwcp.*"} and up == 1) or (dwcp:scrape_duration_seconds:held and dwcp:scrape_missed)
       - alert: DWCPDown
@@ -329,6 +335,22 @@ groups:
         annotations:
           summary: "The bandwidth forecasts of {{ $labels.instance }} are worse than the last value, or miss their intervals"
           runbook_url: docs/runbook.md#dwcplowpredictionaccuracy
+      - alert: DWCPScheduleOverdue
+        # The node has already waited until the schedule's deadline. A sender that has vanished exports nothing, so its
+        # receiver reports it, with the label `peer`.
+        expr: dwcp:schedule_overdue:held == 1 or dwcp:incoming_schedule_overdue:held == 1
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "The schedule {{ $labels.schedule }} of {{ or $labels.peer $labels.instance }} is overdue"
+          runbook_url: docs/runbook.md#dwcpscheduleoverdue
+      - alert: DWCPScheduleFailed
+        expr: >-
+          dwcp:schedule_failed:held == 1
+          unless on (instance, job, schedule) ALERTS{alertstate="firing", alertname="DWCPScheduleOverdue", peer=""}
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "The last run of the schedule {{ $labels.schedule }} of {{ $labels.instance }} has failed"
+          runbook_url: docs/runbook.md#dwcpscheduleoverdue
       - alert: DWCPPromiseAtRisk
         # Every member reports on all orders, so one alert stands for all of them. Control has already debounced it.
         expr: max by (job) (last_over_time(dwcp_order_promises_at_risk[5m])) > 0

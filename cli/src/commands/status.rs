@@ -4,10 +4,11 @@ use std::time::Duration;
 use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{
     ClusterRoster, DataplaneStatus, Direction, Health, HealthStatus, IncomingTransfer, PeerList, PeerState,
-    PeerStats, PeersTotal, Status, Transfer, TransferQuery, TransferState,
+    PeerStats, PeersTotal, ScheduleList, Status, Transfer, TransferQuery, TransferState,
 };
 use serde_json::Value;
 
+use super::schedules;
 use crate::context::Context;
 use crate::cores::{self, Column};
 use crate::exit::{CliError, Code};
@@ -70,6 +71,7 @@ struct Details {
     peers: Option<PeerList>,
     transfers: Vec<Transfer>,
     incoming: Vec<IncomingTransfer>,
+    schedules: Option<ScheduleList>,
     roster: Option<ClusterRoster>,
     is_roster_partial: bool,
     is_draining: bool,
@@ -88,6 +90,7 @@ async fn query(context: &Context, client: &Client) -> Result<Snapshot, ClientErr
     details.is_draining = client.drain_status().await.is_ok_and(|drain| drain.draining);
     let client = &client.accepting_partial_roster();
     details.peers = client.peers().await.ok();
+    details.schedules = client.schedules().await.ok();
     if status.transfers_active > 0 {
         details.transfers = unfinished(client).await.unwrap_or_default();
     }
@@ -168,6 +171,9 @@ fn render(snapshot: &Snapshot, context: &Context) -> String {
         "Transfers",
         &format!("{} active{incoming}{}", status.transfers_active, listed(&rows, "dwcp transfers")),
     );
+    if let Some((counts, rows)) = details.schedules.as_ref().and_then(|list| schedules::summary(list, colour)) {
+        line("Schedules", &(counts + &listed(&rows, "dwcp schedules")));
+    }
     if let Some(roster) = &details.roster {
         let more = if details.is_roster_partial { " (and more: `dwcp cluster list`)" } else { "" };
         line("Cluster", &(cluster_text(roster, colour) + more));
@@ -311,6 +317,9 @@ fn health_text(snapshot: &Snapshot, colour: Colour) -> String {
     if !status.blocked.is_empty() {
         text.push_str(&format!("; {}", colour.paint(Tone::Odd, "work is blocked")));
     }
+    if details.schedules.as_ref().is_some_and(ScheduleList::has_trouble) {
+        text.push_str(&format!("; {}", colour.paint(Tone::Bad, "a schedule is overdue or has failed")));
+    }
     text
 }
 
@@ -341,7 +350,7 @@ const TOTALS: [Column; 3] = [
 
 /// The phase of a node that is not in a cluster and so has no rollout.
 const OUTSIDE_CLUSTER: &str = "phase1";
-/// The most peers, and the most transfers, that are listed.
+/// The most peers, transfers or schedules that are listed.
 const ROWS_MAX: usize = 8;
 /// Moves the cursor home and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";

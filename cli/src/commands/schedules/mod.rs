@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 pub(super) use add::check_options;
+pub(super) use text::summary;
 
 pub(super) async fn run(context: &Context, arguments: Schedules) -> Result<Code, CliError> {
     match arguments.command.unwrap_or(SchedulesCommand::List { check: false }) {
@@ -48,9 +49,7 @@ async fn list(context: &Context, checks: bool) -> Result<Code, CliError> {
     } else {
         output::result(&text::list(&list))?;
     }
-    let has_trouble = list.schedules.iter().any(|schedule| schedule.overdue || schedule.has_failed())
-        || list.incoming.iter().any(|schedule| schedule.overdue);
-    Ok(if checks && has_trouble { Code::Partial } else { Code::Ok })
+    Ok(if checks && list.has_trouble() { Code::Partial } else { Code::Ok })
 }
 
 async fn show(context: &Context, name: &str) -> Result<Code, CliError> {

@@ -6,7 +6,7 @@ use dwcp_api::{IncomingSchedule, Schedule, ScheduleList, ScheduleRun, Timestamp}
 use dwcp_config::LocalClock;
 use serde_json::Value;
 
-use crate::output::plain;
+use crate::output::{Colour, Tone, plain};
 use crate::table::{Align, Table};
 use crate::units;
 
@@ -45,20 +45,42 @@ fn incoming(schedules: &[IncomingSchedule]) -> String {
     let titles = ["FROM A PEER", "STATE", "LAST SUCCESS", "OVERDUE FROM", "DESTINATION"];
     let mut table = Table::new(&titles.map(|title| (title, Align::Left))).dropping(&["DESTINATION"]);
     for schedule in schedules {
-        let state = match (schedule.overdue, schedule.last_success_at) {
-            (true, _) => "overdue",
-            (false, Some(_)) => "ok",
-            (false, None) => "new",
-        };
         table.row([
             plain(&format!("{}:{}", schedule.peer, schedule.name)),
-            state.to_owned(),
+            incoming_state(schedule).to_owned(),
             ago(schedule.last_success_at),
             time(schedule.overdue_at),
             plain(&schedule.destination),
         ]);
     }
     table.render()
+}
+
+/// The counts and the rows for `dwcp status`; `None` if the node knows no schedule. Those in trouble come first, so that
+/// they are never among the omitted rows.
+pub(in crate::commands) fn summary(list: &ScheduleList, colour: Colour) -> Option<(String, Vec<String>)> {
+    let own = list.schedules.iter().map(|schedule| {
+        let success = ago(schedule.last_success.as_ref().and_then(|run| run.finished_at));
+        let rest = match error(schedule) {
+            Some(error) => format!("last success {success}; {error}"),
+            None => format!("last success {success}, next run {}", next_run(schedule)),
+        };
+        (schedule.overdue || schedule.has_failed(), schedule.name.clone(), state(schedule), rest)
+    });
+    let incoming = list.incoming.iter().map(|schedule| {
+        let name = format!("{}:{}", schedule.peer, schedule.name);
+        let rest = format!("last success {}", ago(schedule.last_success_at));
+        (schedule.overdue, name, incoming_state(schedule).to_owned(), rest)
+    });
+    let mut all = Vec::from_iter(own.chain(incoming));
+    all.sort_by_key(|(has_trouble, ..)| !has_trouble);
+    let counts = [(list.schedules.len(), "of this node"), (list.incoming.len(), "of peers")];
+    let counts = Vec::from_iter(counts.iter().filter(|it| it.0 > 0).map(|(count, whose)| format!("{count} {whose}")));
+    let rows = all.iter().map(|(has_trouble, name, state, rest)| {
+        let state = if *has_trouble { colour.paint(Tone::Bad, state) } else { state.clone() };
+        format!("{}  {state}: {}", plain(name), plain(rest))
+    });
+    (!all.is_empty()).then(|| (counts.join(", "), rows.collect()))
 }
 
 /// `entry` is the schedule's entry in the configuration.
@@ -143,6 +165,14 @@ fn state(schedule: &Schedule) -> String {
         ([], Some(_)) => "ok".to_owned(),
         ([], None) => "new".to_owned(),
         (states, _) => states.join(", "),
+    }
+}
+
+fn incoming_state(schedule: &IncomingSchedule) -> &'static str {
+    match (schedule.overdue, schedule.last_success_at) {
+        (true, _) => "overdue",
+        (false, Some(_)) => "ok",
+        (false, None) => "new",
     }
 }
 

@@ -1,6 +1,7 @@
 // The banners at the top of every tab, with the most urgent first. A green one appears only if there is no other.
 import { element, keyed, withAttributes } from "./dom.js";
 import { between, clauses, counted, destinationName, duration, names, path, releaseName, spaced, time } from "./format.js";
+import { scheduleFindings } from "./schedules.js";
 import { carries, differs, groupBy, hasEnded, releasesBySite, siteState, toneOf } from "./states.js";
 import { ending, note } from "./widgets.js";
 
@@ -26,7 +27,7 @@ export function banners(all) {
 /** @param {Snapshot} snapshot */
 export function findings(snapshot) {
   const { fleet } = snapshot;
-  const own = [...ofNode(snapshot), ...ofFailures(snapshot)];
+  const own = [...ofNode(snapshot), ...scheduleFindings(snapshot), ...ofFailures(snapshot)];
   const all = fleet ? [...ofReleases(fleet), ...own, ...ofMembers(fleet), ...ofOrders(fleet)] : own;
   return all.sort((first, second) => URGENCY.indexOf(first.tone) - URGENCY.indexOf(second.tone));
 }

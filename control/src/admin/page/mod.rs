@@ -74,6 +74,7 @@ const FILES: &[File] = &[
     embed!("orders.js", SCRIPT),
     embed!("release-actions.js", SCRIPT),
     embed!("releases.js", SCRIPT),
+    embed!("schedules.js", SCRIPT),
     embed!("sites.js", SCRIPT),
     embed!("snapshot.js", SCRIPT),
     embed!("states.js", SCRIPT),

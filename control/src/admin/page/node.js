@@ -6,7 +6,7 @@ import { badge, card, facts, note, progress, rowLimit, table } from "./widgets.j
 
 /** @typedef {{name: string, access: string, path: string, peers?: string | string[], members?: string}} Export */
 
-const ROUTES = ["status", "stats", "components", "config", "transfers", "incoming", "peers", "fleet", "releases", "datasets",
+const ROUTES = ["status", "stats", "components", "config", "transfers", "incoming", "schedules", "peers", "fleet", "releases", "datasets",
   "circuit-breakers", "history/performance", "stats/prediction", "events", "logs"];
 
 /** @param {Snapshot} snapshot */

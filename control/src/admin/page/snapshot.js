@@ -5,12 +5,16 @@ import { hasEnded } from "./states.js";
 
 const DAY_AGE_MS_MAX = 60000;
 const FAILURES_AGE_MS_MAX = 30000;
+const SCHEDULES_AGE_MS_MAX = 10000;
 
 /** @type {{loadedAtMs: number, history: Api.PerformanceHistory | null}} */
 let cachedDay = { loadedAtMs: -Infinity, history: null };
 
 /** @type {{loadedAtMs: number, activity: string, transfers: Api.Transfer[]}} */
 let cachedFailures = { loadedAtMs: -Infinity, activity: "", transfers: [] };
+
+/** @type {{loadedAtMs: number, list: Api.ScheduleList | null}} */
+let cachedSchedules = { loadedAtMs: -Infinity, list: null };
 
 /** @param {Route} route @returns {Promise<Snapshot>} */
 export async function load(route) {
@@ -28,9 +32,9 @@ export async function load(route) {
   // 404 means that the node is in no cluster. After a 503, a halt may exist that the page cannot show.
   const fleet = cluster.members ? cluster : null;
   const fleetProblem = cluster.status === 503 ? cluster : null;
-  const [datasets, failedTransfers, details] =
-    await Promise.all([fleet && readOptional(`${API}/datasets`), loadFailures(status), loadTab(route, status)]);
-  return { caller, status, health, fleet, fleetProblem, datasets, failedTransfers, ...details };
+  const [datasets, failedTransfers, schedules, details] =
+    await Promise.all([fleet && readOptional(`${API}/datasets`), loadFailures(status), loadSchedules(), loadTab(route, status)]);
+  return { caller, status, health, fleet, fleetProblem, datasets, failedTransfers, schedules, ...details };
 }
 
 /** @param {Route} route @param {Api.Status} status @returns {Promise<Partial<Snapshot>>} */
@@ -88,6 +92,14 @@ async function loadTransfers(status) {
   const states = ["running", "connecting", "interrupted", "paused", "queued"];
   const older = await Promise.all(states.map(state => list(`state=${state}&limit=50`)));
   return [...new Map([...older.flat(), ...newest].map(transfer => [transfer.id, transfer])).values()];
+}
+
+async function loadSchedules() {
+  if (performance.now() - cachedSchedules.loadedAtMs > SCHEDULES_AGE_MS_MAX) {
+    const list = await readOptional(`${API}/schedules`);
+    cachedSchedules = { loadedAtMs: performance.now(), list };
+  }
+  return cachedSchedules.list;
 }
 
 async function loadDay() {

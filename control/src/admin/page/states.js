@@ -3,7 +3,8 @@ import { spaced } from "./format.js";
 
 /** @type {[Tone, string[]][]} */
 const TONES = [
-  ["bad", ["halted", "hook failed", "failed", "denied", "unhealthy", "unreachable", "unavailable", "down", "open", "error"]],
+  ["bad", ["halted", "hook failed", "failed", "denied", "unhealthy", "unreachable", "unavailable", "down", "open", "error",
+    "overdue", "invalid"]],
   ["warning", ["held", "edited", "blocked", "absent", "degraded", "unknown", "partial", "interrupted", "waiting", "paused",
     "half-open", "warn", "aborted", "rolled back", "evacuating", "leaving"]],
   ["good", ["stable", "current", "healthy", "done", "up", "accepting", "active"]],

@@ -4,6 +4,7 @@ import { graphs } from "./graphs.js";
 import * as node from "./node.js";
 import { endedOrders, orderCard, unfinishedOrders } from "./orders.js";
 import { destinationCard } from "./releases.js";
+import { scheduleCards } from "./schedules.js";
 import { datasets, pools, siteSummary, uplinks } from "./sites.js";
 import { carries } from "./states.js";
 import { endedTransfers, unfinishedTransfers } from "./transfers.js";
@@ -51,6 +52,7 @@ function overviewTab(snapshot, view) {
   return [
     fleet ? [destinations(fleet, view), unfinishedOrders(fleet, view)] : node.summary(snapshot),
     unfinishedTransfers(snapshot, view),
+    scheduleCards(snapshot, view),
     fleet && uplinks(fleet, view, 10),
     !view.isNarrowed && graphs(snapshot),
     !fleet && endedTransfers(snapshot, view),

@@ -25,6 +25,7 @@ interface Snapshot {
   datasets: Api.DatasetList | null;
   /** The recent transfers that have failed in whole or in part, and have not succeeded since. */
   failedTransfers?: Api.Transfer[];
+  schedules?: Api.ScheduleList | null;
   transfers?: Api.Transfer[];
   incoming?: Api.IncomingList | null;
   rates?: Api.RateHistory;

@@ -18,6 +18,15 @@ pub struct ScheduleList {
     pub incoming: Vec<IncomingSchedule>,
 }
 
+impl ScheduleList {
+    /// Whether a schedule is overdue or has failed.
+    #[must_use]
+    pub fn has_trouble(&self) -> bool {
+        self.schedules.iter().any(|schedule| schedule.overdue || schedule.has_failed())
+            || self.incoming.iter().any(|schedule| schedule.overdue)
+    }
+}
+
 /// One of this node's schedules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
