@@ -170,9 +170,15 @@ impl Identity {
 /// Verifies a signature with the key of a DER certificate. The caller must check the certificate's fingerprint.
 #[must_use]
 pub fn has_signed(certificate: &[u8], message: &[u8], signature: &[u8; 64]) -> bool {
-    let found = certificate.windows(KEY_HEAD.len()).position(|bytes| bytes == KEY_HEAD);
-    let key = found.and_then(|at| certificate[at + KEY_HEAD.len()..].first_chunk::<32>());
-    key.is_some_and(|key| UnparsedPublicKey::new(&ED25519, key).verify(message, signature).is_ok())
+    public_key(certificate)
+        .is_some_and(|key| UnparsedPublicKey::new(&ED25519, key).verify(message, signature).is_ok())
+}
+
+/// The Ed25519 key of a DER certificate.
+#[must_use]
+pub fn public_key(certificate: &[u8]) -> Option<&[u8; 32]> {
+    let at = certificate.windows(KEY_HEAD.len()).position(|bytes| bytes == KEY_HEAD)?;
+    certificate[at + KEY_HEAD.len()..].first_chunk()
 }
 
 impl Fingerprint {
