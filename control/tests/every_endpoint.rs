@@ -11,6 +11,7 @@ pub(crate) fn endpoints(control: &Control) -> Vec<(String, String, Value)> {
     for (path, methods) in description["paths"].as_object().unwrap() {
         let path = path.replace("{id}", "7").replace("{group}", "cluster").replace("{name}", "paris");
         let path = path.replace("{key}", "a").replace("{component}", "transport").replace("{token}", "7");
+        let path = path.replace("{file}", "SHA256SUMS");
         assert!(!path.contains('{'), "{path}");
         for (method, operation) in methods.as_object().unwrap() {
             endpoints.push((method.to_uppercase(), path.clone(), operation.clone()));

@@ -19,12 +19,12 @@ const ROLES: [(&str, &str); 3] = [
             incoming/7 jobs/7 kernel logs ml/models ml/models/transport mode orders orders/7 orders/7/events
             orders/7/explanation peers pools prediction/traces releases rollout rollout/reports/7 stats
             stats/placement stats/transport status transfers transfers/7 transfers/7/events tunnels
-            validation/installation watches invitations access schedules schedules/paris;
+            validation/installation watches invitations access schedules schedules/paris proofs;
         POST /api/v1/auth/token /api/v1/compression/select config/validate",
     ),
     (
         "operate",
-        "GET transfers/7/report;
+        "GET transfers/7/report proofs/paris/SHA256SUMS;
         POST /circuit-breaker/reset datasets datasets/paris/fetch datasets/paris/verify drain orders orders/quote
             orders/7/retry orders/7/revert orders/7/withdraw peers/paris/ping releases/change releases/repair
             releases releases/preview releases/rollback transfers transfers/quote transfers/7/pause transfers/7/resume

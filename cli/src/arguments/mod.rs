@@ -11,6 +11,7 @@ mod node;
 mod orders;
 mod peers;
 mod placement;
+mod proofs;
 mod releases;
 mod rollout;
 mod schedules;
@@ -51,6 +52,7 @@ pub(crate) use orders::{
 };
 pub(crate) use peers::{AcceptedInvitation, Exports, NewExport, NewInvitation, NewPeer, Peers, Ping, Tunnel};
 pub(crate) use placement::{ChangeDataset, Datasets, Evacuate, Rebalance, Store};
+pub(crate) use proofs::Proofs;
 pub(crate) use releases::{
     Confirmation, CreateRelease, ReleaseGroup, ReleaseHold, ReleaseSites, ReleaseTarget, Releases,
     ReleasesCommand, ReleasesList, RollBack,
@@ -141,6 +143,11 @@ pub(crate) enum Command {
     Watches(Watches),
     /// Add, list, run, pause and remove transfers that the node starts by itself, such as a nightly backup
     Schedules(Schedules),
+    /// List, export and verify proofs of delivery, which `dwcp send --proof` asks for
+    Proofs {
+        #[command(subcommand)]
+        command: Option<Proofs>,
+    },
     /// List the snapshots that --retain has made, and restore files from them
     Snapshots {
         #[command(subcommand)]

@@ -26,6 +26,10 @@ pub(crate) struct Send {
     /// the replaced file as .NAME.dwcp-previous
     #[arg(last = true, value_name = "PROGRAM", value_hint = clap::ValueHint::CommandWithArguments)]
     rest: Vec<OsString>,
+    /// Have the peer sign the SHA-256 digests of the delivered files, and write that proof of delivery into this new
+    /// directory. With --detach, use `dwcp proofs export` afterwards
+    #[arg(long, value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
+    pub(crate) proof: Option<std::path::PathBuf>,
     #[command(flatten)]
     pub(crate) job: Job,
 }

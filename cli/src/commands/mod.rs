@@ -37,6 +37,7 @@ mod ping;
 mod placement;
 mod prediction;
 mod producer;
+mod proofs;
 mod reload_service;
 mod report;
 mod rollout;
@@ -80,6 +81,7 @@ async fn dispatch(context: Context, command: Command) -> Result<Code, CliError> 
         Command::Fetch(arguments) => send_fetch::fetch(&context, &arguments).await,
         Command::Transfers(arguments) => transfers::run(&context, arguments).await,
         Command::Schedules(arguments) => schedules::run(&context, arguments).await,
+        Command::Proofs { command } => proofs::run(&context, command).await,
         Command::Snapshots { command } => snapshots::run(&context, command).await,
         Command::Fleet { all } => fleet::view::run(&context, all).await,
         Command::Copy(arguments) => fleet::orders::copy(&context, &arguments).await,

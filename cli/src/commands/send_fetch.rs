@@ -1,13 +1,16 @@
 //! `dwcp send` and `dwcp fetch`: build the request from the arguments, create the transfer and follow it.
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 use dwcp_abi::wire::JOB_SOURCES_MAX;
-use dwcp_api::{Direction, PathText, Problem, STREAM_PATH, SafeguardedRequest, SyncFlag, TransferId};
+use dwcp_api::{
+    Direction, PathText, Problem, STREAM_PATH, SafeguardedRequest, SyncExtraFlag, SyncFlag, TransferId,
+};
 use dwcp_rsync::{Flow, Origin, Printer, ResolvedOptions};
 
 use super::stream::{self, Source};
-use super::strict_deadline;
+use super::{proofs, strict_deadline};
 use crate::arguments::{Fetch, Job, Send};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -16,10 +19,19 @@ use crate::view::DataplaneView;
 use crate::{deadline, output, progress, submission, sync};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
-    let request = send_request(arguments)?;
+    let mut request = send_request(arguments)?;
+    let proof = arguments.proof.as_deref().filter(|_| !request.options.dry_run);
+    if let Some(directory) = proof {
+        if is_stream(&request) {
+            return Err(CliError::usage("--proof does not apply to a stream")
+                .with_hint("write the data to a file first"));
+        }
+        proofs::check_unused(directory)?;
+        request.sync.extra_flags.insert(SyncExtraFlag::Proof);
+    }
     context.explain_limit(&arguments.job.bwlimit);
     if !is_stream(&request) {
-        return start(context, request, &arguments.job).await;
+        return start(context, request, &arguments.job, proof).await;
     }
     let (request, _) = request.into_parts();
     refuse_deadline(&arguments.job)?;
@@ -49,7 +61,7 @@ pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
         refuse_deadline(&arguments.job)?;
         return stream::run(context, &request.into_parts().0, &arguments.job, None).await;
     }
-    start(context, request, &arguments.job).await
+    start(context, request, &arguments.job, None).await
 }
 
 fn refuse_deadline(job: &Job) -> Result<(), CliError> {
@@ -166,7 +178,13 @@ fn resolve(job: &Job) -> Result<ResolvedOptions, CliError> {
     Ok(resolved)
 }
 
-async fn start(context: &Context, mut request: SafeguardedRequest, job: &Job) -> Result<Code, CliError> {
+/// `proof` is the directory for the transfer's proof of delivery.
+async fn start(
+    context: &Context,
+    mut request: SafeguardedRequest,
+    job: &Job,
+    proof: Option<&Path>,
+) -> Result<Code, CliError> {
     strict_deadline::check_options(job, request.options.dry_run)?;
     request.deadline = job.by.map(|at| at.to_string());
     let client = context.client()?;
@@ -183,10 +201,14 @@ async fn start(context: &Context, mut request: SafeguardedRequest, job: &Job) ->
     if let Some(deadline) = &transfer.deadline {
         context.note(&format!("deadline {}", deadline::describe(deadline)));
     }
-    if !job.detach {
-        return follow(context, &request, transfer.id, job, &printer).await;
-    }
     let id = transfer.id;
+    if !job.detach {
+        let code = follow(context, &request, id, job, &printer).await?;
+        if let Some(directory) = proof.filter(|_| matches!(code, Code::Ok | Code::Partial)) {
+            proofs::export_sent(context, id, code, directory).await?;
+        }
+        return Ok(code);
+    }
     if context.json {
         output::json(&transfer)?;
     } else {
@@ -194,6 +216,10 @@ async fn start(context: &Context, mut request: SafeguardedRequest, job: &Job) ->
     }
     context
         .note(&format!("transfer {id} continues in the daemon; follow it with `dwcp transfers follow {id}`"));
+    if let Some(directory) = proof {
+        let directory = output::quoted(&directory.to_string_lossy());
+        context.note(&format!("after its end, run `dwcp proofs export {id} --into {directory}`"));
+    }
     Ok(Code::Ok)
 }
 

@@ -171,7 +171,8 @@ fn render(snapshot: &Snapshot, context: &Context) -> String {
         "Transfers",
         &format!("{} active{incoming}{}", status.transfers_active, listed(&rows, "dwcp transfers")),
     );
-    if let Some((counts, rows)) = details.schedules.as_ref().and_then(|list| schedules::summary(list, colour)) {
+    if let Some((counts, rows)) = details.schedules.as_ref().and_then(|list| schedules::summary(list, colour))
+    {
         line("Schedules", &(counts + &listed(&rows, "dwcp schedules")));
     }
     if let Some(roster) = &details.roster {

@@ -172,7 +172,7 @@ const SYNC_OPTIONS: [(&str, &str); 7] = [
 const GROUPS: [(&str, &str); 5] = [
     (
         "Commands to move data",
-        "sync send fetch ls check transfers schedules snapshots watches confirm tunnel vm",
+        "sync send fetch ls check transfers schedules snapshots proofs watches confirm tunnel vm",
     ),
     (
         "Commands to set up a node",

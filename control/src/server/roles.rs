@@ -120,6 +120,7 @@ const ROUTES: &[(&str, &str, Access)] = &[
     ("GET", paths::TRANSFER_PATTERN, READ),
     ("GET", paths::TUNNELS, READ),
     ("GET", paths::VALIDATION_INSTALLATION, READ),
+    ("GET", paths::PROOFS, READ),
     ("GET", paths::SCHEDULES, READ),
     ("GET", paths::SCHEDULE_PATTERN, READ),
     ("GET", paths::WATCHES, READ),
@@ -160,6 +161,7 @@ const ROUTES: &[(&str, &str, Access)] = &[
     ("DELETE", paths::TRANSFER_PATTERN, OPERATE),
     ("DELETE", paths::WATCH_PATTERN, OPERATE),
     // A report can list every file of a peer's export.
+    ("GET", paths::PROOF_FILE_PATTERN, OPERATE),
     ("GET", paths::TRANSFER_REPORT_PATTERN, OPERATE),
     ("GET", paths::AUDIT, ADMIN),
     ("GET", paths::AUTH_KEYS, ADMIN),

@@ -180,6 +180,8 @@ pub(super) fn documented() -> OpenApiRouter<App> {
         .routes(routes!(admin::tunnels::list, admin::tunnels::add, admin::tunnels::remove))
         .routes(routes!(transfers::routes::confirmations::confirm))
         .routes(routes!(watches::routes::list, watches::routes::create))
+        .routes(routes!(transfers::routes::proofs::list))
+        .routes(routes!(transfers::routes::proofs::file))
         .routes(routes!(schedules::routes::list))
         .routes(routes!(
             schedules::routes::show,

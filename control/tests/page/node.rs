@@ -42,6 +42,25 @@ fn a_node_is_shown_as_text_and_marked_stale_if_control_stops() {
 }
 
 #[test]
+fn a_schedule_that_cannot_run_has_a_banner_and_a_row() {
+    let site = Site::new();
+    site.configure(
+        "schedules: [{name: nightly, every: 1s, sources: [/srv], destination: 'nowhere:<b id=x>'}]\n",
+    );
+    let Some(browser) = Browser::start() else { return };
+    let _dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);
+    let control = site.start();
+    until("it is overdue", || control.get("/api/v1/dwcp/schedules/nightly").json()["overdue"] == true);
+
+    browser.open(&http_origin(&control));
+    browser.wait_for("#attention", "Overdue: 1 schedule");
+    browser.wait_for("#attention", "Failed: 1 schedule");
+    browser.wait_for("#schedules", "nowhere:<b id=x>");
+    assert_no_markup(&browser);
+    browser.screenshots("schedules");
+}
+
+#[test]
 fn a_killed_member_is_shown_as_unreachable() {
     let mut nodes = support::nodes::cluster(2);
     let other = |node: &support::nodes::Node| {

@@ -47,8 +47,9 @@ use crossbeam_channel::{Sender, TrySendError, bounded};
 use dwcp_abi::bpf::TUNNEL_DSCP;
 use dwcp_abi::wire::PathLabel;
 use dwcp_abi::wire::hello::{
-    FEATURE_CHANGING_FILES, FEATURE_FILE_LISTS, FEATURE_LONG_LISTS, FEATURE_SIGNALLING, FEATURE_SNAPSHOTS,
-    FEATURE_STRIPE_LANE, FEATURE_SWARM, FEATURE_TUNNEL, PROTOCOL_FEATURES, VERSIONS, VersionRange,
+    FEATURE_CHANGING_FILES, FEATURE_FILE_LISTS, FEATURE_LONG_LISTS, FEATURE_PROOFS, FEATURE_SIGNALLING,
+    FEATURE_SNAPSHOTS, FEATURE_STRIPE_LANE, FEATURE_SWARM, FEATURE_TUNNEL, PROTOCOL_FEATURES, VERSIONS,
+    VersionRange,
 };
 use dwcp_engine::paths::Route;
 use dwcp_engine::{PathId, PeerId};
@@ -425,6 +426,7 @@ impl ConnectorConfig {
             instance,
             versions: VERSIONS,
             features: PROTOCOL_FEATURES
+                | FEATURE_PROOFS
                 | FEATURE_SNAPSHOTS
                 | FEATURE_LONG_LISTS
                 | FEATURE_CHANGING_FILES

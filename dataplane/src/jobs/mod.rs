@@ -16,6 +16,7 @@ mod mailbox;
 mod mount_changes;
 mod path_server;
 pub(crate) mod pins;
+mod proofs;
 mod receipts;
 mod source_sample;
 mod sources;

@@ -222,7 +222,10 @@ impl StreamSender {
                 self.reply(TreeReply::Checked { job, object, check });
             }
             // Parts are neither offered nor read again.
-            ScanCommand::OnOfferReply { .. } | ScanCommand::Reread { .. } | ScanCommand::HashSegments(_) => {}
+            ScanCommand::OnOfferReply { .. }
+            | ScanCommand::Reread { .. }
+            | ScanCommand::HashSegments(_)
+            | ScanCommand::Done => {}
             ScanCommand::OnSignature { part, .. } => self.on_signature(&part),
             ScanCommand::Prepare { object, baseline, .. } => {
                 if let Some(part) = StreamPart::new(object) {

@@ -16,6 +16,7 @@ use dwcp_sys::state_files::{self, Access};
 use super::attached_lists::{AttachedLists, Content};
 use super::mailbox::Mailbox;
 use super::pins::SourcePins;
+use super::proofs::ExpectedProof;
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
 
@@ -51,7 +52,7 @@ impl SyncJob {
     /// Whether the sender needs the report: to remove its files, or because it owns the job.
     #[must_use]
     pub fn sender_needs_report(&self, sender_owns_job: bool) -> bool {
-        self.spec.has(SyncFlag::RemoveSourceFiles) || sender_owns_job && self.spec.has(SyncFlag::Report)
+        self.spec.has(SyncFlag::RemoveSourceFiles) || sender_owns_job && self.spec.has_report()
     }
 
     /// Completes the options with the attached lists. The job's owner reads them from its state directory and sends
@@ -153,12 +154,14 @@ impl ReportFile {
     }
 }
 
-/// Starts the sender's thread that receives the report, stores it for a local job, and removes the sent files.
+/// Starts the sender's thread that receives the report, stores it for a local job, checks its proof, and removes the sent
+/// files.
 pub(super) fn await_report(
     state: &Path,
     job: JobKey,
     mailbox: Mailbox,
     sent: Option<(SentFiles, Arc<SourcePins>)>,
+    proof: Option<ExpectedProof>,
 ) -> io::Result<()> {
     let attachments = Attachments::of(state);
     let thread = std::thread::Builder::new().name(format!("report-{}", job.id)).spawn(move || {
@@ -174,6 +177,7 @@ pub(super) fn await_report(
                     format!("cannot store the report in the sender's state directory: {error}")
                 })?;
             }
+            proof.map_or(Ok(()), |proof| proof.accept(&report))?;
             sent.map_or(Ok(()), |(sent, pins)| sent.remove(&report, || pins.verify_all_mounts()))
         });
     });

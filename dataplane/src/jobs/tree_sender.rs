@@ -20,6 +20,7 @@ use dwcp_sys::limits::descriptors_within;
 
 use super::earlier_runs::{End, memory};
 use super::pins::{Attempt, SourcePins, source_root};
+use super::proofs::ExpectedProof;
 use super::sync_job::{SyncJob, await_report};
 use super::{FAILURES_LISTED, Mailbox, Refusal, SourcePaths, receipts};
 use crate::files::current_file::FileTracker;
@@ -76,6 +77,7 @@ struct Opened {
     policies: ScanPolicies,
     cache: Option<RunCache>,
     snapshots: ReadHolds,
+    proof: Option<ExpectedProof>,
 }
 
 /// Opens and pins the sources.
@@ -127,7 +129,10 @@ fn open(
     if let Some((sent, mailbox)) = scanner.sent_files().zip(scan.sync.receipts.take()) {
         receipts::receive(node, job, sent, mailbox);
     }
-    Ok(Opened { scanner, pins, policies, cache, snapshots })
+    // A peer that fetches must not make this node read its files again, or keep a proof.
+    let files = scanner.provable_files().filter(|_| job.owner == Owner::Local);
+    let proof = files.map(|files| ExpectedProof::new(node, job, &scan.destination, files)).transpose()?;
+    Ok(Opened { scanner, pins, policies, cache, snapshots, proof })
 }
 
 /// The limit on open files that a job must respect. Only a temporary node knows that of its peer.
@@ -151,11 +156,11 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
         dwcp_sys::topology::unpin_current_thread();
         let watch = node.stalls.watch_thread(job);
         let reply = |reply| node.post(worker, Inbox::Tree { serial, reply });
-        let Opened { scanner, pins, policies, cache, snapshots } = match open(&node, &mut scan, &watch, reply)
-        {
-            Ok(opened) => opened,
-            Err(refusal) => return reply(TreeReply::ScannerOpened { job, result: Err(refusal) }),
-        };
+        let Opened { scanner, pins, policies, cache, snapshots, proof } =
+            match open(&node, &mut scan, &watch, reply) {
+                Ok(opened) => opened,
+                Err(refusal) => return reply(TreeReply::ScannerOpened { job, result: Err(refusal) }),
+            };
 
         // A wrong signature fails an attempt, so later ones request theirs.
         let keeps_signatures =
@@ -187,15 +192,14 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
             digest_kind: policies.content.digest_kind,
             policies,
             report: scan.sync.report,
+            proof,
+            snapshots,
             scanner,
             pins: Arc::new(pins),
             is_pack_requested: false,
         };
         thread.reply(TreeReply::ScannerOpened { job, result: Ok(()) });
         thread.run(&received, &watch);
-        if thread.is_scanned && thread.sources.is_empty() {
-            snapshots.release();
-        }
         if policies.content.removes_sources || policies.content.is_mirrored {
             thread.node.sender_cache.sweep();
         }
@@ -214,6 +218,8 @@ struct Scan {
     policies: ScanPolicies,
     /// The channel on which the receiver's report will arrive.
     report: Option<Mailbox>,
+    proof: Option<ExpectedProof>,
+    snapshots: ReadHolds,
     /// The scan pauses at this number of `sources`.
     objects_max: usize,
     /// A requested pack waits for an offer reply, or for an object to end.
@@ -302,6 +308,7 @@ impl Scan {
             ScanCommand::HashSegments(range) => self.unhashed.push(range),
             ScanCommand::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
             ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
+            ScanCommand::Done => take(&mut self.snapshots).release(),
             ScanCommand::Reread { object } => self.reread(object),
             ScanCommand::Forget { object, keep } => {
                 if let Some(digest) = keep {
@@ -384,7 +391,7 @@ impl Scan {
         self.pins.verify(&mut self.scanner)?;
         let Some(mailbox) = self.report.take() else { return Ok(()) };
         let sent = self.scanner.sent_files().map(|sent| (sent, Arc::clone(&self.pins)));
-        await_report(self.node.streams.state(), self.job, mailbox, sent).map_err(|error| {
+        await_report(self.node.streams.state(), self.job, mailbox, sent, self.proof.take()).map_err(|error| {
             Refusal::new(ErrorCode::Busy, format!("cannot start a thread for the job: {error}"))
                 .with_errno(error.raw_os_error())
         })

@@ -36,6 +36,8 @@ pub enum ScanCommand {
     /// The object has ended. `keep` is the digest of the delivered content, which is stored as a baseline unless it
     /// belongs to a stream, or is a file's first version on a fast path.
     Forget { object: u64, keep: Option<Hash> },
+    /// The job has ended, and will have no further attempt.
+    Done,
 }
 
 /// A command to the thread of a receiving job.

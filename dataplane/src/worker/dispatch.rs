@@ -95,7 +95,12 @@ impl Parts {
                 cx.stats.add(Counter::ObjectsSent, 1);
                 jobs.command_scanner(job, ScanCommand::Forget { object, keep });
             }
-            Output::CloseScanner { job } => jobs.close_scanner(cx, job),
+            Output::CloseScanner { job, is_done } => {
+                if is_done {
+                    jobs.command_scanner(job, ScanCommand::Done);
+                }
+                jobs.close_scanner(cx, job);
+            }
 
             Output::OpenReceiver { job, attempt, spec, options, baselines } => {
                 jobs.open_receiver(cx, AttemptId { job, attempt }, spec, options, baselines);

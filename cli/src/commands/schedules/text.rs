@@ -75,7 +75,8 @@ pub(in crate::commands) fn summary(list: &ScheduleList, colour: Colour) -> Optio
     let mut all = Vec::from_iter(own.chain(incoming));
     all.sort_by_key(|(has_trouble, ..)| !has_trouble);
     let counts = [(list.schedules.len(), "of this node"), (list.incoming.len(), "of peers")];
-    let counts = Vec::from_iter(counts.iter().filter(|it| it.0 > 0).map(|(count, whose)| format!("{count} {whose}")));
+    let counts =
+        Vec::from_iter(counts.iter().filter(|it| it.0 > 0).map(|(count, whose)| format!("{count} {whose}")));
     let rows = all.iter().map(|(has_trouble, name, state, rest)| {
         let state = if *has_trouble { colour.paint(Tone::Bad, state) } else { state.clone() };
         format!("{}  {state}: {}", plain(name), plain(rest))

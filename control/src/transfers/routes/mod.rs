@@ -8,3 +8,4 @@ pub(crate) mod events;
 pub(crate) mod incoming;
 pub(crate) mod jobs;
 pub(crate) mod long_lists;
+pub(crate) mod proofs;

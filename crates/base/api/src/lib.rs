@@ -71,6 +71,7 @@ mod ping;
 mod placement;
 mod prediction;
 mod problem;
+mod proof;
 mod rights;
 mod rollout;
 mod roster;
@@ -176,6 +177,7 @@ pub use prediction::{
     TransferEta,
 };
 pub use problem::Problem;
+pub use proof::ProofList;
 pub use rights::{AccessList, AccessRight, NodeAccess};
 pub use rollout::{
     Rollout, RolloutEvent, RolloutGroup, RolloutPercentage, RolloutReport, RolloutRequest, RolloutStatus,

@@ -159,6 +159,10 @@ pub const CLUSTER_INVITATION_TERMS: &str = "/api/v1/dwcp/cluster/invitation-term
 pub const CONFIRMATIONS: &str = "/api/v1/dwcp/confirmations";
 /// Route pattern that accepts one such change (POST).
 pub const CONFIRMATION_PATTERN: &str = "/api/v1/dwcp/confirmations/{token}";
+/// The proofs of delivery that this node keeps.
+pub const PROOFS: &str = "/api/v1/dwcp/proofs";
+/// Route pattern of one file of a proof.
+pub const PROOF_FILE_PATTERN: &str = "/api/v1/dwcp/proofs/{name}/{file}";
 /// The schedules of this node, and those of its peers that send to it.
 pub const SCHEDULES: &str = "/api/v1/dwcp/schedules";
 /// Route pattern of one schedule.
@@ -329,6 +333,7 @@ const NEWER: &[&str] = &[
     ACCESS,
     TRANSFER_QUOTE,
     TRANSFER_LISTS,
+    PROOFS,
     SCHEDULES,
     CLUSTER_ROSTER,
     CLUSTER_INVITATIONS,

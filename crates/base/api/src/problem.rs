@@ -49,6 +49,8 @@ impl Problem {
     pub const UNKNOWN_CONFIRMATION: &str = "urn:dwcp:problem:unknown-confirmation";
     /// No stored watch has that ID.
     pub const UNKNOWN_WATCH: &str = "urn:dwcp:problem:unknown-watch";
+    /// No proof of delivery has this name.
+    pub const UNKNOWN_PROOF: &str = "urn:dwcp:problem:unknown-proof";
     /// No schedule has this name.
     pub const UNKNOWN_SCHEDULE: &str = "urn:dwcp:problem:unknown-schedule";
     /// A removal or revocation is stored, but the node keeps some access in another way.

@@ -34,7 +34,7 @@ impl ScheduledJob {
     /// The job's due times. Those of `every` include `anchor_ms`.
     #[must_use]
     pub fn timetable(&self, anchor_ms: u64) -> Timetable<'_> {
-        Timetable::new(self, anchor_ms)
+        Timetable::new(&self.at, self.every, &self.by, &self.zone, anchor_ms)
     }
 
     /// Describes the due times and the deadline, such as `at 02:00 Europe/Berlin, by 06:00`.

@@ -103,9 +103,15 @@ pub struct Timetable<'a> {
 }
 
 impl<'a> Timetable<'a> {
-    pub(crate) fn new(job: &'a crate::ScheduledJob, anchor_ms: u64) -> Self {
-        let zone = job.zone.0.as_ref().map_or_else(TimeZone::system, |(_, zone)| zone.clone());
-        Self { times: &job.at, every: job.every, by: &job.by, zone, anchor_ms }
+    pub(crate) fn new(
+        times: &'a WeeklyTimes,
+        every: Option<Duration>,
+        by: &'a str,
+        zone: &Zone,
+        anchor_ms: u64,
+    ) -> Self {
+        let zone = zone.0.as_ref().map_or_else(TimeZone::system, |(_, zone)| zone.clone());
+        Self { times, every, by, zone, anchor_ms }
     }
 
     /// The first due time after `at_ms`.

@@ -51,7 +51,12 @@ pub fn page(file: File, start: u64) -> io::Result<DetailedReport> {
                     PathText::new(found.name).map(|path| ReportRemark { kind: found.kind.into(), path }),
                 );
             }
-            Ok(ReportRecord::NotStored(_) | ReportRecord::Found(_) | ReportRecord::Arrived(_)) => {}
+            Ok(
+                ReportRecord::NotStored(_)
+                | ReportRecord::Found(_)
+                | ReportRecord::Arrived(_)
+                | ReportRecord::Proof(_),
+            ) => {}
             Err(_) => break,
         }
     }

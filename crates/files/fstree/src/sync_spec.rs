@@ -123,7 +123,7 @@ impl SyncSpec {
     /// Whether the receiver writes a report.
     #[must_use]
     pub fn has_report(&self) -> bool {
-        self.flags.has_any(&[SyncFlag::Report, SyncFlag::RemoveSourceFiles])
+        self.flags.has_any(&[SyncFlag::Report, SyncFlag::RemoveSourceFiles, SyncFlag::Proof])
     }
 
     /// Whether the receiver may decline a file even if the job does not skip unchanged ones.

@@ -22,9 +22,9 @@ use crate::jobs::backup_dir::BackupRequest;
 use crate::jobs::earlier_runs::End;
 use crate::jobs::expected_schedule::Expectation;
 use crate::jobs::pins::{Attempt, destination_root};
-use crate::jobs::receipts;
 use crate::jobs::sync_job::ReportFile;
 use crate::jobs::watch_pin::WatchPin;
+use crate::jobs::{proofs, receipts};
 use crate::runtime_config::{Refusal, WriteTerms};
 use crate::shared::SharedState;
 use crate::sync_node::PartialTag;
@@ -132,6 +132,10 @@ pub(super) fn open(
     if let Some(snapshot) = &snapshot {
         plan = Plan::resolve(&tree.request, &describe(node, &tree), rights, capabilities)?;
         (root, resources.bases) = (snapshot.destination()?, snapshot.bases()?);
+    }
+    if tree.request.sync.has(SyncFlag::Proof) {
+        let (Destination::Exported(name) | Destination::Local { path: name, .. }) = &tree.destination;
+        resources.prover = Some(proofs::prover(node, job, name)?);
     }
     let ending = Ending { snapshot, schedule: expect_schedule(node, &tree) };
     let report = tree

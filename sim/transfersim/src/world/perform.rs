@@ -99,7 +99,7 @@ impl World {
                 Some(File::Partial { .. }) | None => panic!("a source is sent plain that is not open"),
             },
             Output::CloseFile { file, .. } => self.close_source(node, file),
-            Output::CloseScanner { job } => {
+            Output::CloseScanner { job, .. } => {
                 let known = self.nodes[node].scanners.remove(&job);
                 assert!(known.is_some(), "a scanner is closed that is not open");
             }

@@ -119,6 +119,9 @@ pub const FEATURE_SIGNALLING: u64 = 1 << 52;
 /// keeps the lane on TCP.
 pub const FEATURE_RDMA: u64 = 2;
 
+/// Optional feature bit: this end signs a proof of delivery for [`super::SyncFlag::Proof`]. Such a job is refused otherwise.
+pub const FEATURE_PROOFS: u64 = 1 << 53;
+
 /// Optional feature bit: this end accepts [`super::ListRecord::Snapshot`] and [`super::ListRecord::Schedule`]. A job with
 /// either is refused otherwise.
 pub const FEATURE_SNAPSHOTS: u64 = 1 << 54;

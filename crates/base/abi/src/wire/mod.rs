@@ -152,7 +152,7 @@ pub use ranges::{CHUNK_RANGES_MAX, ChunkRanges};
 pub use report::{
     CONTENT_REPORT_BYTES_MAX, FileIdentity, ItemAction, ItemChange, ItemKind, REPORT_BYTES_MAX,
     REPORT_RECORD_BYTES_MAX, RemarkKind, ReportArrival, ReportContent, ReportFailure, ReportItem,
-    ReportRecord, ReportRemark, ReportSummary,
+    ReportProof, ReportRecord, ReportRemark, ReportSummary,
 };
 pub use retention::{
     FLAGS_AGAINST_SNAPSHOTS, KeepRule, Retention, ScheduledRun, SnapshotTerms, UTC_OFFSET_S_MAX,

@@ -1,6 +1,6 @@
-//! The report of a job with [`super::SyncFlag::Report`] or [`super::SyncFlag::RemoveSourceFiles`]: a sequence of
-//! [`ReportRecord`]s that the receiver writes to a file. It reaches the sender as an
-//! [attachment](super::AttachmentMessage). Every attempt appends to the report, so records can repeat.
+//! The report of a job with [`super::SyncFlag::Report`], [`super::SyncFlag::RemoveSourceFiles`] or
+//! [`super::SyncFlag::Proof`]: a sequence of [`ReportRecord`]s that the receiver writes to a file. It reaches the
+//! sender as an [attachment](super::AttachmentMessage). Every attempt appends to the report, so records can repeat.
 use crate::codec::{codes, messages, records};
 
 messages! {
@@ -26,6 +26,8 @@ messages! {
         Arrived(ReportArrival<'a>) = 8,
         /// An entry of a job with [`super::SyncFlag::ListDigests`].
         Content(ReportContent<'a>) = 12,
+        /// A part of the proof of a job with [`super::SyncFlag::Proof`].
+        Proof(ReportProof<'a>) = 13,
     }
 }
 
@@ -146,6 +148,14 @@ records! {
         pub item: ReportItem<'a>,
         /// The sparse digest of a file, or the hash of a special file's [`super::Node`]; otherwise empty.
         pub digest: &'a [u8],
+    }
+
+    /// A part of a proof of delivery.
+    pub struct ReportProof<'a> {
+        /// The index of the proof's file.
+        pub file: u8,
+        /// The next bytes of that file. An empty part starts the file, and voids what earlier attempts have sent of it.
+        pub bytes: &'a [u8],
     }
 
     /// A failure in a report.

@@ -139,10 +139,15 @@ impl Reply {
 
     /// Returns the body as text if the status is 200.
     pub(super) fn text(self) -> Result<String, ClientError> {
+        String::from_utf8(self.bytes()?).map_err(|_| ClientError::Utf8)
+    }
+
+    /// Returns the body if the status is 200.
+    pub(super) fn bytes(self) -> Result<Vec<u8>, ClientError> {
         if self.status != StatusCode::OK {
             return Err(self.into_error());
         }
-        String::from_utf8(self.body.into()).map_err(|_| ClientError::Utf8)
+        Ok(self.body.into())
     }
 
     /// Returns the problem that the body describes, or else an error with only the HTTP status.

@@ -14,6 +14,7 @@ mod node;
 mod orders;
 mod pairing;
 mod prediction;
+mod proofs;
 mod releases;
 mod reports;
 mod retries;

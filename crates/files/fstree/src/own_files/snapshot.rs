@@ -248,18 +248,20 @@ fn reversed_components(path: &Path) -> Vec<OsString> {
 
 /// The subdirectories that the daemons create in the state directory. Any other one is the operator's, and may hold an
 /// export, a pool or other data.
-pub(super) const NODE_SUBDIRECTORIES: [&str; 21] = [
+pub(super) const NODE_SUBDIRECTORIES: [&str; 23] = [
     "attachments",
     "baselines",
     "certs",
     "dictionaries",
     "hooks",
+    "incoming-schedules",
     "jobs",
     "models",
     "order-history",
     "order-receipts",
     "orders",
     "prediction",
+    "proofs",
     "receiving",
     "release-copies",
     "release-manifests",

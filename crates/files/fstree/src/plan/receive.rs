@@ -205,6 +205,19 @@ fn check_consistency(request: &Request, job: &Job) -> Result<(), Cause> {
     if sync.has(Flag::ListDigests) && !matches!(job, Job::Transfer(Transfer { fetched: Some(_), .. })) {
         return refuse(b"destination", "only a fetch can list digests");
     }
+    if sync.has(Flag::Proof) {
+        let is_send = matches!(job, Job::Transfer(Transfer { fetched: None, is_watch: false, .. }));
+        if !is_send
+            || tree.has(TreeOptions::DRY_RUN)
+            || sync.has(Flag::RemoveSourceFiles)
+            || sync.makes_snapshot()
+        {
+            return refuse(
+                b"--proof",
+                "it applies only to a send without --dry-run, --remove-source-files and --retain",
+            );
+        }
+    }
     if sync.has(Flag::Backup) && sync.suffix.is_empty() && request.backup_dir.is_empty() {
         return refuse(b"--backup", "it needs a --suffix or a --backup-dir");
     }

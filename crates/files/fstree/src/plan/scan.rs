@@ -161,6 +161,7 @@ fn content(request: &Request, attempt: u32) -> ContentPolicy {
         makes_holes: sync.has(Flag::Sparse),
         on_change: on_change(sync),
         removes_sources: sync.has(Flag::RemoveSourceFiles) && !is_dry_run,
+        expects_proof: sync.has(Flag::Proof) && freeing.is_none(),
         freeing,
         is_mirrored: tree.has(TreeOptions::DELETE),
         keeps_directory_times: !sync.flags.has_any(&[Flag::NoTimes, Flag::OmitDirTimes]),

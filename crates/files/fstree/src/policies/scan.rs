@@ -134,6 +134,8 @@ pub struct ContentPolicy {
     pub on_change: OnChange,
     /// Each file is removed once it has arrived.
     pub removes_sources: bool,
+    /// The receiver returns a proof of delivery, which the sender compares with the files.
+    pub(crate) expects_proof: bool,
     /// Set if the receiver is asked to write no file in this attempt.
     pub(crate) freeing: Option<super::Freeing>,
     /// The receiver deletes what the sources do not have.

@@ -4,10 +4,10 @@ pub(super) mod directories;
 use dwcp_abi::wire::ErrorCode;
 
 use super::context::Context;
-use super::receipts;
 use super::receiver::{Receiver, Totals};
 use super::sync::itemize::report_root;
 use super::write::root_metadata::queue_root_metadata;
+use super::{proving, receipts};
 use crate::error::{EntryError, Failures, TreeError};
 use directories::finish_directories;
 
@@ -42,9 +42,10 @@ impl Receiver {
         self.file_list.finish(self.writer.postponed.has_offers())?;
         self.cx.ledger.check_early_deletion();
         self.check_list()?;
-        let Completion { failures, errors } = self.complete()?;
+        let Completion { mut failures, mut errors } = self.complete()?;
         // The deletion searches the list too.
         self.check_list()?;
+        proving::conclude(&mut self.cx, &mut errors, &mut failures);
         self.decider.arrivals.forget();
         if errors == 0 {
             self.decider.arrivals.conclude();
@@ -90,6 +91,7 @@ impl Receiver {
         // The files must be read before their directories get their final modes.
         let may_fail = cx.ledger.errors > 0 || cx.attributes.are_incomplete();
         decider.unsent.report_all(cx, may_fail || cx.plan.space.freeing.is_some());
+        proving::read_back(cx, &mut failures);
         let before_deletion = failures.count;
         deletion.delete_extraneous(cx, &mut writer.placer, &mut failures);
         writer.separate_moves(cx, &mut failures)?;

@@ -8,6 +8,7 @@ use dwcp_outcome::{Cause, CauseKind, Notes};
 use nix::errno::Errno;
 
 use super::history::History;
+use super::proving::Delivered;
 use super::receipts::Receipts;
 use super::receiver::{Totals, error};
 use super::resources::Resources;
@@ -67,6 +68,7 @@ impl Ledger {
             ledger.receipts =
                 Receipts::start(resources.attempt, &mut ledger.report, resources.state.as_deref());
         }
+        ledger.receipts.delivered = Delivered::start(resources.prover.take(), resources.state.as_deref());
         ledger.history = resources.counts.as_deref().map(History::load).unwrap_or_default();
         if plan.space.freeing.is_none() {
             // This attempt tries every entry again.
@@ -222,6 +224,7 @@ impl Ledger {
 
     pub(crate) fn report_failure(&mut self, cause: &Cause) {
         self.classify(cause);
+        self.receipts.delivered.note_failure(cause);
         self.report.push_failure(cause);
     }
 

@@ -16,6 +16,7 @@ mod own_names;
 mod placer;
 mod postponed;
 pub(crate) mod preview;
+pub(crate) mod proving;
 mod receipts;
 pub(crate) mod receiver;
 pub(crate) mod resources;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use dwcp_abi::wire::{ErrorCode, REPORT_BYTES_MAX, ReportArrival, ReportRecord};
 
 use super::context::Context;
+use super::proving::Delivered;
 use super::receiver::Receiver;
 use super::write::writer::Writer;
 use crate::error::{EntryError, Failures, TreeError};
@@ -25,6 +26,8 @@ pub(crate) struct Receipts {
     not_before: Option<Instant>,
     /// An entry was placed since the receiver last waited for the removal of sources.
     has_news: bool,
+    /// A job with a proof is no move, but needs to know the placed entries too.
+    pub(super) delivered: Delivered,
 }
 
 impl Receipts {
@@ -56,11 +59,12 @@ impl Receipts {
 
     /// Confirms nothing more in this attempt.
     pub(super) fn stop(&mut self) {
-        *self = Self::default();
+        *self = Self { delivered: std::mem::take(&mut self.delivered), ..Self::default() };
     }
 
     /// Notes that an entry has its final name and its metadata. Without space, its source waits for the end of the job.
     pub(crate) fn note_placed(&mut self, path: &[u8]) {
+        self.delivered.note_placed(path);
         if self.are_issued() {
             self.placed.push(&[path]);
             self.has_news = true;

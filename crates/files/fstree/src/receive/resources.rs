@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use super::deletion::backups::BackupDir;
+use super::proving::Prover;
 use super::write::source_space::SourceRemover;
 use crate::destination::target::Root;
 use crate::metadata::capabilities::Capability;
@@ -48,6 +49,8 @@ pub struct Resources {
     pub report: Option<File>,
     /// Lets a move wait for the removal of its sources if the disk is full.
     pub source_remover: Option<Box<dyn SourceRemover>>,
+    /// Set if the job asks for a proof of delivery.
+    pub prover: Option<Prover>,
     /// The number of this attempt, for the report's records.
     pub attempt: u32,
     /// Carries the change counts to the next attempt. `--max-delete` adds a file with [`crate::DELETIONS_EXTENSION`], and a

@@ -27,6 +27,8 @@ struct Hold {
     records: OwnedFd,
     name: SnapshotName,
     mark: Option<File>,
+    /// The mark's time, if this attempt has created it.
+    created_at: Option<SystemTime>,
 }
 
 impl ReadHolds {
@@ -60,15 +62,19 @@ impl ReadHolds {
     /// Also holds the snapshots for a day after an unfinished attempt, if this process may write to their series.
     pub fn mark(&mut self) {
         for hold in &mut self.0 {
-            hold.mark = create_file(&hold.records, &mark_name(hold.name)).ok();
+            let name = mark_name(hold.name);
+            let is_new = fstatat(&hold.records, name.as_str(), AtFlags::AT_SYMLINK_NOFOLLOW).is_err();
+            hold.mark = create_file(&hold.records, &name).ok();
             hold.renew_mark();
+            hold.created_at = hold.mark_time().filter(|_| is_new);
         }
     }
 
     /// Ends the holds of a job that has read everything.
     pub fn release(mut self) {
         for hold in &mut self.0 {
-            if hold.mark.take().is_some() {
+            // All readers of a snapshot share its mark, so one that another attempt has created or renewed must stay.
+            if hold.created_at.is_some() && hold.created_at == hold.mark_time() {
                 // A mark that stays only delays the pruning.
                 let _removed = remove_entry(&hold.records, mark_name(hold.name).as_bytes());
             }
@@ -84,7 +90,11 @@ impl Hold {
         let locked = File::from(open_directory(series, &name, Links::Refuse).ok()?);
         // If a pruner has the lock, the snapshot is about to lose its name, and the scan must not find it.
         locked.lock_shared().ok()?;
-        Some(Self { _locked: locked, records, name: parsed, mark: None })
+        Some(Self { _locked: locked, records, name: parsed, mark: None, created_at: None })
+    }
+
+    fn mark_time(&self) -> Option<SystemTime> {
+        self.mark.as_ref()?.metadata().ok()?.modified().ok()
     }
 
     fn renew_mark(&self) {

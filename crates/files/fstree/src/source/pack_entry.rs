@@ -105,7 +105,7 @@ impl Scanner {
         if matches!(visited, Visited::PackFull | Visited::Again(_)) {
             name.examined = Some(Ok(examined));
         } else if let Some(error) = examined.records.error {
-            if let Some(sent) = &self.sent_files {
+            if let Some(sent) = self.sent_files() {
                 sent.withhold(path);
             }
             self.follow_with(path, Subject::Broken(*error));
@@ -202,7 +202,7 @@ impl Scanner {
         visited
     }
 
-    /// Records an entry for `--remove-source-files`. A followed link is removed, and its target stays.
+    /// Records an entry for `--remove-source-files` or a proof. A followed link is removed, and its target stays.
     fn note_sent(&self, item: &Item<'_>, sent_as: SentAs) {
         if item.name.offer().is_none()
             && let Some(sent) = self.sent_files.as_ref()

@@ -32,6 +32,7 @@ use super::roots::{Base, Source};
 use super::scattered_pack::ScatteredPack;
 use super::seen_files::SeenFiles;
 use super::sent_files::SentFiles;
+use super::sent_files::proof::ProvableFiles;
 use super::similar::SimilarityIndex;
 use super::source_file::FoundObject;
 use super::walk::Walk;
@@ -155,7 +156,8 @@ impl Scanner {
         let mut attributes =
             AttributeReader::new(sources.iter().all(Source::is_privileged), plan.filters.attributes());
         attributes.select(policies.records);
-        let sent_files = policies.content.removes_sources.then(|| SentFiles::new(&sources, &mut plan));
+        let is_recorded = policies.content.removes_sources || policies.content.expects_proof;
+        let sent_files = is_recorded.then(|| SentFiles::new(&sources, &mut plan));
         let mut examiner = Examiner::new(&plan, attributes, limits.inline_bytes_max);
         examiner.may_read_volumes = sources
             .iter()
@@ -213,7 +215,13 @@ impl Scanner {
     /// The files to remove once the receiver has them. The scan continues to add to them.
     #[must_use]
     pub fn sent_files(&self) -> Option<SentFiles> {
-        self.sent_files.clone()
+        self.sent_files.clone().filter(|_| self.examiner.plan.content.removes_sources)
+    }
+
+    /// The files that a proof of delivery must list. The scan continues to add to them.
+    #[must_use]
+    pub fn provable_files(&self) -> Option<ProvableFiles> {
+        self.sent_files.clone().filter(|_| self.examiner.plan.content.expects_proof).map(ProvableFiles)
     }
 
     /// Whether the scan enters the directory that arrives under `path`, if the source with this index has it.

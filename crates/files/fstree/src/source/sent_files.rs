@@ -10,6 +10,7 @@
 //! | the end of the attempt | One that may be reached under another name, or that keeps its directory in the scan. |
 //! | the job's success | A *deciding* file, which has rules or hides a file of another source. |
 pub(crate) mod content;
+pub(crate) mod proof;
 mod receipt;
 mod records;
 mod removal;

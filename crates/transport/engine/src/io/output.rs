@@ -85,8 +85,9 @@ pub enum Output {
     /// Close an object's file. `keep` is the digest of the content that the receiver now has. It is always set for a
     /// stream. For a file, it is set if future deltas against that content will be worthwhile.
     CloseFile { job: JobKey, object: u64, file: FileId, keep: Option<Hash> },
-    /// Close a job's scanner. The driver must not feed any further input from it.
-    CloseScanner { job: JobKey },
+    /// Close a job's scanner. The driver must not feed any further input from it. `is_done` means that the job needs no
+    /// further attempt.
+    CloseScanner { job: JobKey, is_done: bool },
 
     /// Open a job's destination tree. `spec` is set only if the peer started the job. `baselines` is set if the
     /// sender wants to know about existing files. Completes with `ReceiverOpened`.

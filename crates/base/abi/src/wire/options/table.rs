@@ -229,6 +229,7 @@ super::options! {
     DeleteMissing = derived(), flag(21), "With --delete: delete listed paths that the source does not have";
     NoMkpath = derived(), flag(25), "Fail if more than the last component of the destination is missing";
     Report = derived(), flag(26), "Give the job's owner a report with a summary and the skipped entries";
+    Proof = derived(), extra(31), "In a send to a peer: the receiver signs the digests of the delivered files";
     List = derived(), flag(28),
         "With `report`, in a dry run: report the source's entries without inspecting the destination";
     ListExports = derived(), flag(29), "With `list`, in a fetch: report the peer's exports";

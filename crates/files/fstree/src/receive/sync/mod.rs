@@ -115,6 +115,7 @@ impl Decider {
         } else {
             writer.write_and_count(cx, entry, sole)
         }?;
+        outcome.iter().for_each(|outcome| cx.ledger.receipts.delivered.note_entry(entry, sole, outcome));
         // The names of a node are joined like placeholders, which a real symbolic link is not.
         let stays_apart = cx.plan.metadata.keeps_real_symlinks && entry.header.kind == EntryKind::Symlink;
         if cx.plan.space.freeing.is_some() || stays_apart {

@@ -62,6 +62,7 @@ impl Receipt {
                 | ReportRecord::Failure(_)
                 | ReportRecord::Matched(_)
                 | ReportRecord::Remark(_)
+                | ReportRecord::Proof(_)
                 | ReportRecord::Arrived(_) => {}
             }
         }

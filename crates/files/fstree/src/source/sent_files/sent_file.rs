@@ -34,7 +34,7 @@ pub(super) struct SentFile<'a> {
     pub(super) is_link: bool,
     /// It follows a file of another directory, so it may be the only reason why a scan sends its own directory.
     pub(super) is_first_in_directory: bool,
-    is_regular: bool,
+    pub(super) is_regular: bool,
     pub(super) source: u32,
     version: Version,
     ctime_ns: i64,

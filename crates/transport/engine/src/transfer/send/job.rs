@@ -307,7 +307,7 @@ impl SendSide {
             };
             cx.outputs.push(Output::CloseFile { job, object, file: state.file, keep });
         }
-        cx.outputs.push(Output::CloseScanner { job });
+        cx.outputs.push(Output::CloseScanner { job, is_done: outcome == Outcome::Done });
         if job.owner == Owner::Remote && cx.jobs.finished_attempt(job) != Some(send.attempt) {
             // Frames may still be in flight, and a late `Fetch` must not restart this attempt.
             cx.jobs.remember(AttemptId { job, attempt: send.attempt }, Vec::new());
