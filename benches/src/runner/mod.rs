@@ -77,6 +77,11 @@ impl Runner {
         runner.finish(benchmark.name, &stamp, page.as_ref())
     }
 
+    /// The programs of this checkout, for work that the last release cannot do.
+    pub(crate) fn build(&self) -> &Build {
+        &self.build
+    }
+
     /// Selects a label if it contains all words.
     pub(crate) fn selects(&self, label: &str) -> bool {
         let is_selected = self.words.iter().all(|word| label.contains(word));

@@ -1,7 +1,7 @@
 //! `bench sync`: `dwcp sync -a` with temporary nodes against rsync and syq, from disk to disk. Remote rows use a real
 //! sshd, and all but `updates` include the login. Arguments select the rows whose label contains all of them.
-//! Each label starts with the name of its table: `copies`, `moves`, `peers`, `reuse`, `rivals`, `updates`, `growth` or
-//! `memory`.
+//! Each label starts with the name of its table: `copies`, `moves`, `peers`, `reuse`, `rivals`, `updates`, `snapshots`,
+//! `growth` or `memory`.
 //!
 //! DWCP flushes what it writes and its rivals do not, so each tool is also timed with a following `sync -f`.
 //! `DWCP_BENCH_FILES` and `DWCP_BENCH_MIB` set the size of the tree and of the large file. `DWCP_BENCH_TREE` names a real
@@ -11,6 +11,7 @@ mod peers;
 mod reuse;
 mod rivals;
 mod route;
+mod snapshots;
 mod updates;
 
 use std::path::{Path, PathBuf};
@@ -48,6 +49,7 @@ pub(super) fn run(runner: &Runner) -> Result<()> {
     reuse::run(runner);
     rivals::run(runner);
     updates::run(runner);
+    snapshots::run(runner);
     growth::run(runner);
     if runner.selects("memory") {
         memory(runner, &scratch)?;

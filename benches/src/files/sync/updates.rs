@@ -93,13 +93,13 @@ fn compare(runner: &Runner, row: &Row, mode: Mode) -> Result<Option<f64>> {
 }
 
 /// A node with the default settings at each end of the link.
-struct Nodes {
-    sender: FullNode,
-    receiver: FullNode,
+pub(super) struct Nodes {
+    pub(super) sender: FullNode,
+    pub(super) receiver: FullNode,
 }
 
 impl Nodes {
-    fn start(build: &Build, bench: &Bench, home: &Scratch) -> Result<Self> {
+    pub(super) fn start(build: &Build, bench: &Bench, home: &Scratch) -> Result<Self> {
         let [near, far] = bench.remote.as_ref().context("these routes are remote")?.network.ends();
         let start = |name, end, address| -> Result<FullNode> {
             let node = FullNode::start_in(build, end, address, Setup::new(name, &home.fresh(name)?))?;
