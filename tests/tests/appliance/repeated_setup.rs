@@ -29,7 +29,7 @@ fn assert_unchanged(node: &Node, command: &str, state: &str) -> Value {
 }
 
 #[test]
-fn peers_exports_settings_tunnels_and_watches() {
+fn peers_exports_settings_tunnels_watches_and_schedules() {
     let fleet = start(2);
     let [paris, lyon] = &fleet[..] else { unreachable!() };
     let add_peer = format!("peers add rome sha256:{}", "a".repeat(64));
@@ -69,6 +69,12 @@ fn peers_exports_settings_tunnels_and_watches() {
     assert_changes_once(paris, watch, "Watch 1");
     assert_changes_once(paris, &format!("{watch} --exclude=tmp"), "Watch 1");
     assert_changes_once(paris, "watches remove 1", "There is no watch 1");
+
+    let schedule = "schedules add nightly --every 30d --retain daily=7 source/ lyon:in/nightly";
+    assert_changes_once(paris, schedule, "The schedule nightly");
+    assert_changes_once(paris, "schedules pause nightly", "is paused");
+    assert_changes_once(paris, "schedules resume nightly", "is not paused");
+    assert_changes_once(paris, "schedules remove nightly", "There is no schedule nightly");
 }
 
 #[test]

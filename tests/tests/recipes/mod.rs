@@ -2,14 +2,15 @@
 //! print. Each recipe has a module of its name, which prepares the hosts, injects faults and checks the results.
 mod btrfs_send;
 mod container;
+mod databases;
 mod filters;
 mod hourly_standby;
+mod lvm_snapshot;
 mod migration;
 mod nightly_backup;
 mod page;
 mod service_pairing;
 mod shop_releases;
-mod snapshots;
 mod stuck_or_slow;
 mod tutorial;
 mod two_uplinks;

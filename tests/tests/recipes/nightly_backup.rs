@@ -1,62 +1,28 @@
-//! The timer runs the backup, and each kind of failure reaches the webhook and leaves the mirror intact.
+//! The packaged services back up another user's files, report a failure, and restore them, also on a new machine.
 use crate::recipes::assert_contains;
 use crate::recipes::container::Container;
 use crate::recipes::page::Recipe;
 
-const MIRROR: &str = "/srv/backups/paris/current";
-const WEBHOOK: &str = r#"
-echo 127.0.0.1 alerts.example.net >> /etc/hosts
-systemd-run python3 -c '
-from http.server import BaseHTTPRequestHandler, HTTPServer
-from pathlib import Path
-class Handler(BaseHTTPRequestHandler):
-    def do_POST(self):
-        Path("/root/alert").write_bytes(self.rfile.read(int(self.headers["Content-Length"])))
-        self.send_response(204)
-        self.end_headers()
-HTTPServer(("127.0.0.1", 80), Handler).serve_forever()'
-"#;
-
 #[test]
-fn the_timer_backs_up_and_failures_raise_the_alert() {
-    let Some(hosts) = Container::boot(["paris", "berlin"]) else { return };
-    let [paris, berlin] = &hosts;
+fn a_backup_is_checked_and_restored() {
+    let Some(hosts) = Container::boot(["paris", "berlin", "lyon"]) else { return };
+    let [paris, berlin, lyon] = &hosts;
     let recipe = Recipe::open("nightly-backup.md", &hosts);
-    paris.ok(WEBHOOK);
-    paris.wait_for(": < /dev/tcp/127.0.0.1/80");
     paris.ok("mount --mkdir -t tmpfs data /srv/data; cd /srv/data
-              echo good > report.txt; chown 1234 report.txt; mkdir mail; touch mail/{1..1001}");
-    recipe.ok("Create the units");
-    assert_eq!(paris.ok("systemd-analyze verify /etc/systemd/system/backup* 2>&1 | sed -n /backup/p"), "");
-    recipe.ok("Check the backup and the alert");
-    assert_eq!(berlin.listing(MIRROR), paris.listing("/srv/data"));
-    assert_contains(&take_alert(paris), "The backup of paris has failed.");
+              echo good > report.txt; chown 1234:5678 report.txt; chmod 600 report.txt; mkdir mail; touch mail/{1..9}");
+    let original = paris.listing("/srv/data");
+    hosts.iter().for_each(|host| drop(host.ok("systemctl start dwcp")));
+    let invitation = recipe.ok("Invite the sender");
+    recipe.ok_with("Add the schedule", &[("INVITATION", invitation.trim())]);
+    recipe.ok("Check it every morning");
 
-    // With an old stamp, the timer has missed a night and elapses immediately.
-    paris.ok("echo overwritten > /srv/data/report.txt
-              systemctl stop backup.timer
-              touch -d '2 days ago' /var/lib/systemd/timers/stamp-backup.timer
-              systemctl start backup.timer");
-    berlin.wait_for(&format!("grep overwritten {MIRROR}/report.txt"));
-    paris.wait_for("systemctl is-active backup | grep -x inactive");
-    paris.ok("systemctl stop backup.timer; test ! -e alert");
+    paris.ok("umount --lazy /srv/data");
+    assert_contains(&paris.run("dwcp schedules run nightly").stderr, "/srv/data is not mounted");
+    assert_eq!(recipe.run("Check it every morning").code, 6);
+
     recipe.ok("Restore a file");
-    assert_eq!(paris.ok("cd /srv/data; cat report.txt; stat -c %u report.txt"), "good\n1234");
-
-    let assert_alert = |cause: &str| {
-        assert_ne!(paris.run("systemctl reset-failed; systemctl start backup").code, 0);
-        assert_contains(&take_alert(paris), cause);
-        assert_eq!(berlin.ok(&format!("find {MIRROR} -type f | wc -l")), "1002");
-    };
-    paris.ok("rm -r /srv/data/mail");
-    assert_alert("--max-delete");
-    paris.ok("umount /srv/data");
-    assert_alert("/srv/data is not mounted");
-    berlin.ok("systemctl stop ssh");
-    assert_alert("cannot log in");
-}
-
-fn take_alert(host: &Container) -> String {
-    host.wait_for("test -s alert; systemctl is-active backup-alert | grep -x inactive");
-    host.ok("cat alert; rm alert")
+    assert_eq!(paris.ok("cd /srv/restored; cat report.txt; stat -c %u:%a report.txt"), "good\n1234:600");
+    let invitation = berlin.ok("dwcp peers invite /srv/backups --append-only 30d");
+    recipe.ok_with("Restore everything on a new machine", &[("INVITATION", &invitation)]);
+    assert_eq!(lyon.listing("/srv/data"), original);
 }

@@ -114,5 +114,5 @@ pub(crate) fn code_spans(text: &str) -> Vec<&str> {
 #[test]
 #[should_panic(expected = "untested blocks")]
 fn a_block_that_has_not_run_fails_the_test() {
-    Recipe::open("snapshots.md", &[]);
+    Recipe::open("nightly-backup.md", &[]);
 }

@@ -116,6 +116,7 @@ impl Group {
                 // The recipes use them.
                 "btrfs-progs",
                 "qemu-utils",
+                "sqlite3",
                 // Gives one node of a test a wrong clock.
                 "faketime",
                 // Imitates a kernel without a system call.
@@ -164,6 +165,7 @@ impl Group {
                 "attr",
                 "iperf3",
                 "mptcpize",
+                "rsnapshot",
                 "openssh-client",
                 SSH_SERVER,
                 "rsync",

@@ -27,6 +27,7 @@ mod reuse;
 mod rig;
 mod room;
 mod rule_files;
+mod snapshots;
 mod storage;
 mod storage_concurrency;
 mod troubled_hosts;

@@ -32,6 +32,22 @@ fn queued_jobs_run_in_each_direction_after_one_node_is_upgraded() {
     });
 }
 
+#[test]
+fn a_released_peer_gets_no_job_that_it_would_misread() {
+    let Some(released) = binaries_in(VARIABLE) else { return };
+    sandboxed(|| {
+        let [a, _b] = Node::pair(&released);
+        let a = upgrade_alone(a);
+        write("a/data/source/file", "content");
+        for option in ["--retain=daily=7", "--proof=proof"] {
+            let output = a.output(&format!("send {option} a/data/source b:data/"));
+            let errors = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.code() == Some(1) && errors.contains("upgrade the peer"), "{errors}");
+        }
+        assert!(!exists("b/data/source"));
+    });
+}
+
 struct Job {
     owner: char,
     id: Value,

@@ -5,6 +5,7 @@
 mod faults;
 mod ordinary;
 mod prometheus;
+mod schedules;
 
 use dwcp_testkit::{Fleet, Node, address};
 use serde_json::{Value, json};

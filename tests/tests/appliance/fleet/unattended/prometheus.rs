@@ -61,6 +61,13 @@ impl Prometheus {
         self.wait_for(&[], CLEAR_DELAY_MAX);
     }
 
+    /// Waits until one alert fires or has ended, whatever else does.
+    #[track_caller]
+    pub(super) fn wait_for_alert(&self, alert: &str, is_firing: bool) {
+        let wait = Wait::up_to(ALERT_DELAY_MAX).every(Duration::from_secs(1));
+        wait.until(alert, || self.alerts(FIRING).contains(alert) == is_firing);
+    }
+
     /// The warnings and pages that have fired at any time.
     pub(super) fn past_alerts(&self) -> BTreeSet<String> {
         self.alerts(&format!("max_over_time({FIRING}[1d])"))
