@@ -18,15 +18,17 @@ const ALLOWED: &[&str] = &[
     "dwcp_transport_latency_milliseconds use base unit \"seconds\" instead of \"milliseconds\"",
 ];
 
-/// Metric families that the alert tests use but this node lacks. The node has no cluster, certificate, tunnel, RDMA port
-/// or scored forecast, and the machine may have no interface that reports its speed. The appliance tests check the labels
-/// of blocked and failed work.
+/// Metric families that the alert tests use but this node lacks. The node has no cluster, certificate, tunnel, schedule,
+/// RDMA port or scored forecast, and the machine may have no interface that reports its speed. The appliance tests check the
+/// labels of schedules, and of blocked and failed work.
 const EXTERNAL_SERIES: &[&str] = &[
     "dwcp_acp_",
     "dwcp_ass_",
     "dwcp_itp_",
     "dwcp_order_",
     "dwcp_release_",
+    "dwcp_schedule_",
+    "dwcp_incoming_schedule_",
     "dwcp_tls_",
     "dwcp_tunnel_",
     "dwcp_rdma_up",

@@ -44,7 +44,7 @@ pub(crate) enum SchedulesCommand {
         #[arg(long, conflicts_with = "dry_run")]
         detach: bool,
     },
-    /// List the snapshots of a schedule, and the rules that keep each
+    /// Show the snapshots of a schedule, and the rules that keep each
     Snapshots {
         /// Name of the schedule
         name: String,

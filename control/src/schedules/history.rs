@@ -56,22 +56,22 @@ impl History {
             }
         }
         let timetable = self.timetable(job);
-        let spans_two_runs =
-            |from_ms, to_ms| from_ms < to_ms && timetable.next_after(timetable.next_after(from_ms)) <= to_ms;
-        if spans_two_runs(now_ms, self.position.handled_ms) {
+        if spans_two_runs(&timetable, now_ms, self.position.handled_ms) {
             // After a small step back, the node waits, so that no run repeats. After a large one, waiting would stop the
             // schedule for as long as the clock was wrong.
             self.set_aside = Some(std::mem::replace(&mut self.position, Position::at(&timetable, now_ms)));
-        } else if let Some(aside) = self.set_aside.filter(|aside| !spans_two_runs(now_ms, aside.handled_ms)) {
-            // If the clock has jumped here, it was wrong in between, and the runs of that position count. If it has got here
-            // run by run, that position came from a wrong clock.
-            if spans_two_runs(self.position.handled_ms, now_ms) && aside.handled_ms > self.position.handled_ms
-            {
-                self.position = aside;
-            }
-            self.set_aside = None;
         }
+        // The clock has got there run by run, so that position came from a wrong clock.
+        self.set_aside.take_if(|aside| aside.handled_ms <= self.position.handled_ms);
         is_retimed || before != (self.position, self.set_aside)
+    }
+
+    /// Follows a jump forward that the node has seen. If the clock returns to where it once stepped back from, it was wrong in
+    /// between, and the runs before that count. An outage proves no such thing, and a skipped run is worse than a repeated one.
+    pub(crate) fn handle_jump_forward(&mut self, job: &ScheduledJob, now_ms: u64) -> bool {
+        let timetable = self.timetable(job);
+        let aside = self.set_aside.take_if(|aside| !spans_two_runs(&timetable, now_ms, aside.handled_ms));
+        aside.inspect(|aside| self.position = *aside).is_some()
     }
 
     /// The first due time that has had no run. It lies in the past if a run is due.
@@ -133,6 +133,10 @@ impl Position {
     fn at(timetable: &Timetable<'_>, handled_ms: u64) -> Self {
         Self { handled_ms, overdue_ms: timetable.overdue_from(timetable.next_after(handled_ms)) }
     }
+}
+
+fn spans_two_runs(timetable: &Timetable<'_>, from_ms: u64, to_ms: u64) -> bool {
+    from_ms < to_ms && timetable.next_after(timetable.next_after(from_ms)) <= to_ms
 }
 
 const RUNS_KEPT: usize = 14;

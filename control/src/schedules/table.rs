@@ -60,8 +60,11 @@ impl Table {
         // The host's time zone can change without any signal, so the due times are also computed now and then.
         if is_new || now_ms < self.last_ms || now_ms.abs_diff(self.reviewed_ms) >= REVIEW_INTERVAL_MS {
             self.reviewed_ms = now_ms;
+            // This runs every second, so a long gap is a jump.
+            let has_jumped = self.last_ms > 0 && now_ms.saturating_sub(self.last_ms) >= JUMP_MS_MIN;
             for (name, entry) in &mut self.entries {
-                if entry.history.handle_time(&entry.job, now_ms) {
+                let has_returned = has_jumped && entry.history.handle_jump_forward(&entry.job, now_ms);
+                if entry.history.handle_time(&entry.job, now_ms) || has_returned {
                     self.unstored.insert(name.clone());
                 }
                 entry.next_due_ms = entry.history.next_due_ms(&entry.job);
@@ -196,3 +199,4 @@ impl Entry {
 }
 
 const REVIEW_INTERVAL_MS: u64 = 60_000;
+const JUMP_MS_MIN: u64 = 600_000;

@@ -61,7 +61,9 @@ fn a_step_back_repeats_no_run() {
 #[test]
 fn a_boot_in_the_past_neither_repeats_a_run_nor_raises_an_alert() {
     let mut nightly = Nightly::new();
-    assert_eq!(nightly.runs(&[2, -490_000, 4]), [2]);
+    assert_eq!(nightly.runs(&[2, -490_000]), [2]);
+    assert!(nightly.history.handle_jump_forward(&nightly.job, START_MS + 4 * HOUR_MS));
+    assert!(!nightly.runs_at(4));
     assert!(!nightly.history.is_overdue(START_MS + 4 * HOUR_MS));
     assert_eq!(nightly.runs(&[26]), [26]);
 }

@@ -36,6 +36,8 @@ struct Year {
     true_ms: u64,
     /// The node's clock is wrong by this much.
     skew_ms: i64,
+    /// What the node has last read from it.
+    seen_ms: u64,
     /// The true times at which the clock last jumped, and at which the present faults end.
     jumped_ms: u64,
     wrong_until_ms: u64,
@@ -72,6 +74,7 @@ impl Year {
             series: Series::new(),
             true_ms: START_MS,
             skew_ms: 0,
+            seen_ms: START_MS,
             jumped_ms: 0,
             wrong_until_ms: 0,
             down_until_ms: 0,
@@ -91,6 +94,10 @@ impl Year {
             return;
         }
         let now_ms = self.true_ms.saturating_add_signed(self.skew_ms);
+        if self.jumped_ms == self.true_ms && now_ms > self.seen_ms + STEP_MS {
+            self.history.handle_jump_forward(&self.job, now_ms);
+        }
+        self.seen_ms = now_ms;
         self.history.handle_time(&self.job, now_ms);
         if self.history.current.is_some() && self.true_ms >= self.attempt_ms {
             self.attempt(now_ms);
@@ -120,7 +127,8 @@ impl Year {
         if self.happens_every(30 * DAY_MS) {
             self.full_until_ms = self.true_ms + self.below(3 * DAY_MS);
         }
-        if self.skew_ms != 0 && self.true_ms >= self.wrong_until_ms {
+        // A time daemon corrects the clock, so the node is up then.
+        if self.skew_ms != 0 && self.true_ms >= self.wrong_until_ms.max(self.down_until_ms + STEP_MS) {
             (self.skew_ms, self.jumped_ms) = (0, self.true_ms);
         } else if self.skew_ms == 0 && self.happens_every(30 * DAY_MS) {
             let range_ms = [2 * HOUR_MS, 3 * DAY_MS, 4000 * DAY_MS][self.below(3) as usize];
