@@ -85,7 +85,7 @@ pub(crate) struct NewSchedule {
     #[arg(value_name = "SRC|DEST", required = true, value_hint = ValueHint::AnyPath)]
     pub(crate) places: Vec<String>,
     /// Run at this time, such as 02:00 or mon-fri@18:30; repeatable
-    #[arg(long, value_name = "TIME", required_unless_present = "every")]
+    #[arg(long, value_name = "TIME")]
     pub(crate) at: Vec<String>,
     /// Run at this interval, such as 15m
     #[arg(long, value_name = "DURATION", conflicts_with = "at")]
@@ -111,7 +111,7 @@ pub(crate) struct NewSchedule {
     /// Kill each of these commands after this time [default: 6h]
     #[arg(long, value_name = "DURATION")]
     pub(crate) command_timeout: Option<String>,
-    /// If the schedule is new or has changed, also run it now, and wait for the result
+    /// If the schedule is new, has changed or lacks a successful last run, also run it now, and wait for the result
     #[arg(long)]
     pub(crate) now: bool,
     /// Bandwidth limit, as for `dwcp sync`

@@ -81,8 +81,8 @@ pub(super) async fn export_sent(
 async fn name_of_sent(context: &Context, id: TransferId) -> Result<String, CliError> {
     let names = context.polling(&context.client()?).proofs().await?.proofs;
     names.into_iter().rfind(|name| Archive::is_of_sent(name, id.0)).ok_or_else(|| {
-        CliError::general(format!("transfer {id} has no proof of delivery"))
-            .with_hint(format!("`dwcp transfers show {id}` has its state and its failures"))
+        CliError::general(format!("this node has sent no transfer {id} with a proof of delivery"))
+            .with_hint(format!("`dwcp transfers show {id}` has its failures; for a proof that this node has given, pass its name"))
     })
 }
 

@@ -156,6 +156,7 @@ impl Runner {
         let history = &table.get(&self.job.name).ok_or(REMOVED)?.history;
         let timetable = history.timetable(&self.job);
         if !request.sync.retain.is_empty() {
+            request.sync.retain_group = dwcp_api::Schedule::retain_group(&self.job.name);
             request.sync.retain_utc_offset_seconds = Some(timetable.clock(now_ms).utc_offset_s());
         }
         if request.direction == Direction::Send {

@@ -78,7 +78,7 @@ fn a_proof_never_vouches_for_other_content() {
         "only to a send without",
     );
     pair.fails("echo | dwcp send --proof piped - b:incoming/piped", "stream");
-    pair.must("test -e out/a; dwcp send -n --proof dry out/ b:incoming/dry/; test ! -e dry");
+    pair.must("rm out/pipe; test -e out/a; dwcp send -n --proof dry out/ b:incoming/dry/; test ! -e dry");
 }
 
 #[test]

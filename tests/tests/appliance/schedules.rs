@@ -38,6 +38,10 @@ fn one_command_makes_a_backup_and_another_restores_a_file() {
     let [older, newer] = &snapshots(&series)[..] else { panic!("{:?}", snapshots(&series)) };
     pair.must(&format!("cd {}; test {older}/data/kept -ef {newer}/data/kept", series.display()));
 
+    assert!(
+        pair.must("dwcp schedules run --dry-run nightly").contains(&format!("would be removed: {older}"))
+    );
+
     let restore = format!("dwcp schedules restore nightly $PWD/data/report --from {older} --into");
     assert_eq!(pair.must(&format!("{restore} back > /dev/null 2>&1; cat back/report")), "second\n");
     pair.fails(&format!("{restore} data"), "exists, so nothing was restored");
@@ -59,6 +63,14 @@ fn a_failed_command_keeps_the_previous_copy_and_after_learns_the_result() {
            echo 'echo half; echo the server has gone >&2; exit 1' > dump"#
     ));
     pair.fails("dwcp schedules run shop", "the server has gone");
+    pair.fails("dwcp schedules add other --at '0 2 * * *' dump b:incoming/other", "--at: expected");
+    pair.fails("dwcp schedules add other --every 1h dump b:incoming/shop/", "need a directory of their own");
+    for _ in 0..2 {
+        pair.fails(
+            "dwcp schedules add bad --every 30d --now --before false dump b:incoming/bad",
+            "has failed",
+        );
+    }
     assert_eq!(fs::read_to_string(series.join("latest/shop.sql")).unwrap(), "rows\n");
     assert_eq!(snapshots(&series).len(), 1);
     assert_eq!(pair.must("cat results"), "done\nfailed\n");

@@ -18,10 +18,16 @@ use crate::{applied, sync};
 
 pub(super) async fn add(context: &Context, arguments: NewSchedule) -> Result<Code, CliError> {
     let name = &arguments.name;
-    let change = config::set_entry(context, paths::SCHEDULE_PATTERN, name, Some(&entry(&arguments)?)).await?;
+    let entry = entry(&arguments)?;
+    check_entry(name, &entry)?;
+    let change = config::set_entry(context, paths::SCHEDULE_PATTERN, name, Some(&entry)).await?;
     let schedule = context.client()?.schedule(name).await?;
-    // With --now, standard output has the run.
-    if !(context.json && arguments.now && change.changed) {
+    // A repeated command must not succeed while the run that it has asked for has failed.
+    let lacks_success =
+        schedule.running.is_none() && (schedule.last_success.is_none() || schedule.has_failed());
+    let runs = arguments.now && (change.changed || lacks_success);
+    // Standard output then has the run.
+    if !(context.json && runs) {
         applied::report(
             context,
             &change,
@@ -45,11 +51,11 @@ pub(super) async fn add(context: &Context, arguments: NewSchedule) -> Result<Cod
             },
         )?;
     }
+    if runs {
+        return run::start(context, name, false).await;
+    }
     if !change.changed {
         return Ok(Code::Ok);
-    }
-    if arguments.now {
-        return run::start(context, name, false).await;
     }
     match try_ends(context, &schedule, arguments.before.is_some()).await {
         Ok(()) => context.note(&format!("`dwcp schedules run {name}` runs it now")),
@@ -81,7 +87,7 @@ fn entry(arguments: &NewSchedule) -> Result<Value, CliError> {
     let Some((destination, sources)) =
         places.split_last().filter(|(_, sources)| !sources.is_empty() || command.is_some())
     else {
-        return Err(CliError::usage("both SRC and DEST are needed"));
+        return Err(CliError::usage("a NAME, SRC and DEST are needed"));
     };
     let mut options = Vec::new();
     let mut retain = None;
@@ -106,6 +112,29 @@ fn entry(arguments: &NewSchedule) -> Result<Value, CliError> {
         "options": options, "retain": retain, "before": before, "after": after, "command": command, "output": output,
         "command_timeout": command_timeout,
     }))
+}
+
+/// The node would reject the same mistakes, but would name a file and a key instead of the option.
+fn check_entry(name: &str, entry: &Value) -> Result<(), CliError> {
+    let mut entry = entry.as_object().cloned().unwrap_or_default();
+    entry.retain(|_, value| !value.is_null());
+    entry.insert("name".to_owned(), name.into());
+    let Err(Diagnostics(findings)) = dwcp_config::parse(&json!({"schedules": [entry]}).to_string(), "")
+    else {
+        return Ok(());
+    };
+    // A value that cannot be parsed also counts as missing.
+    let finding =
+        findings.iter().find(|finding| !finding.message.starts_with("is missing")).or(findings.first());
+    finding.map_or(Ok(()), |Diagnostic { key, message, .. }| {
+        let subject = match key.rsplit('.').next().unwrap_or(key) {
+            "name" => "NAME".to_owned(),
+            "sources" => "SRC".to_owned(),
+            "destination" => "DEST".to_owned(),
+            option => format!("--{}", option.replace('_', "-")),
+        };
+        Err(CliError::usage(plain(&format!("{subject}: {message}"))))
+    })
 }
 
 /// The node has another working directory.

@@ -3,15 +3,14 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use dwcp_api::{RunState, Schedule, ScheduleRun, paths};
-use dwcp_rsync::SyncArguments;
+use dwcp_rsync::{Plan, SyncArguments};
 
 use crate::arguments::{Following, Progress};
-use crate::commands::sync;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::progress;
 use crate::signals::Interrupts;
+use crate::{progress, sync};
 
 pub(super) async fn start(context: &Context, name: &str, detaches: bool) -> Result<Code, CliError> {
     let client = context.client()?;
@@ -51,7 +50,9 @@ pub(super) async fn start(context: &Context, name: &str, detaches: bool) -> Resu
 
 fn report(context: &Context, name: &str, run: &ScheduleRun) -> Result<Code, CliError> {
     if context.json {
-        output::json(&serde_json::json!({"schema": "dwcp.schedule-run/1", "name": name, "run": run}))?;
+        output::json(
+            &serde_json::json!({"schema": "dwcp.schedule-run/1", "name": name, "run": run, "changed": true}),
+        )?;
     }
     let subject = format!("run {} of {name}", run.number);
     let failure = |code, verb| {
@@ -77,7 +78,15 @@ fn forgotten(name: &str) -> CliError {
 
 pub(super) async fn preview(context: &Context, name: &str) -> Result<Code, CliError> {
     let schedule = context.client()?.schedule(name).await?;
-    sync::run(context, dry_run(&schedule, &["--itemize-changes"])?).await
+    context.note("a dry run runs no command of the schedule");
+    let mut plan =
+        dry_run(&schedule, &["--itemize-changes"])?.into_plan(context.rsync_verbosity(), context).await?;
+    if let Plan::Transfer(transfer) = &mut plan
+        && schedule.retain.is_some()
+    {
+        transfer.job.resolved.sync.retain_group = Schedule::retain_group(name);
+    }
+    sync::run(context, plan).await
 }
 
 /// The dry run of a schedule's transfer, with these options before its own.

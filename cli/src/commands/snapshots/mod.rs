@@ -31,6 +31,7 @@ pub(super) async fn list(context: &Context, place: &OsStr, route: Vec<OsString>)
             json!({
                 "name": snapshot.name.to_string(),
                 "time": dwcp_api::Timestamp::from_unix_ms(snapshot.time_ms()),
+                "job": snapshot.group.map(|group| format!("{group:08x}")),
                 "partial": snapshot.name.is_partial,
                 "kept_by": snapshot.kept_by.as_ref().map(|rules| Vec::from_iter(rules.iter().map(|rule| rule.name()))),
             })
@@ -45,6 +46,7 @@ pub(super) async fn list(context: &Context, place: &OsStr, route: Vec<OsString>)
     }
     let mut table =
         Table::new(&["SNAPSHOT", "LOCAL TIME", "STATE", "KEPT BY"].map(|title| (title, Align::Left)));
+    let has_several_jobs = series::has_several_jobs(&snapshots);
     for snapshot in &snapshots {
         let kept_by = match snapshot.kept_by.as_deref() {
             None => "no record, so never pruned".to_owned(),
@@ -52,6 +54,8 @@ pub(super) async fn list(context: &Context, place: &OsStr, route: Vec<OsString>)
             Some([]) => "held".to_owned(),
             Some(rules) => Vec::from_iter(rules.iter().map(|rule| rule.name())).join(", "),
         };
+        let job = snapshot.group.filter(|_| has_several_jobs);
+        let kept_by = job.map_or_else(|| kept_by.clone(), |job| format!("{kept_by} (job {job:08x})"));
         let state = if snapshot.name.is_partial { "partial" } else { "complete" };
         table.row([
             snapshot.name.to_string(),

@@ -35,12 +35,37 @@ pub(in crate::commands) async fn restore(
         context
             .note(&format!("a newer snapshot lacks some entries; --from {} selects that one", newest.name));
     }
+    if series::has_several_jobs(&snapshots) {
+        context.note(
+            "different jobs or sources have made the snapshots there; `dwcp snapshots list` tells them apart",
+        );
+    }
     // The name is fixed, so that a run which moves `latest` meanwhile changes nothing.
     let snapshot = below(place, format!("{name}/").as_ref());
+    let mut options = options(&arguments, is_remote(place)?)?;
     let mut places = Vec::from_iter(paths.iter().map(|path| below(&snapshot, path.as_os_str())));
+    // The top of the snapshot would give a directory such as /tmp its owner and its mode, so only its entries are sent.
+    let mut list = None;
+    if paths == [PathBuf::new()] && Path::new(&arguments.into).exists() {
+        let names = series::entries(context, snapshot, arguments.rsync.route_words()?).await?;
+        let file = list.insert(
+            list_file(&names).map_err(|error| CliError::general(format!("cannot write a list: {error}")))?,
+        );
+        options.extend(["--recursive".into(), "--from0".into(), "--files-from".into(), file.path().into()]);
+    }
     places.push(below(&arguments.into, "".as_ref()));
-    let options = options(&arguments, is_remote(place)?)?;
-    sync::run(context, SyncArguments::from_words(options, places)?).await
+    let code = sync::run(context, SyncArguments::from_words(options, places)?).await?;
+    if code != Code::Ok && !arguments.paths.is_empty() {
+        context.note("if a path is missing from this snapshot, --from selects an earlier one, and `dwcp ls` shows what each has");
+    }
+    Ok(code)
+}
+
+fn list_file(names: &[OsString]) -> std::io::Result<tempfile::NamedTempFile> {
+    let file = tempfile::NamedTempFile::new()?;
+    // A line that starts with `#` or `;` could be a comment, and `./` would list the top too.
+    let lines = names.iter().flat_map(|name| [b"/", name.as_encoded_bytes(), b"\0"].concat());
+    std::fs::write(&file, Vec::from_iter(lines)).map(|()| file)
 }
 
 fn options(arguments: &SnapshotRestore, is_remote: bool) -> Result<Vec<OsString>, CliError> {

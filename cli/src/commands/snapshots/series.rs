@@ -16,8 +16,10 @@ use crate::sync::Browser;
 #[derive(Debug, Clone)]
 pub(super) struct Snapshot {
     pub(super) name: SnapshotName,
-    /// The rules of the last run that keep it; `None` if it has no record.
+    /// The rules of its job's last run that keep it; `None` if it has no record.
     pub(super) kept_by: Option<Vec<KeepRule>>,
+    /// Identifies the job that has made it.
+    pub(super) group: Option<u32>,
 }
 
 impl Snapshot {
@@ -50,12 +52,36 @@ async fn list(browser: &Browser) -> Result<Vec<Snapshot>, CliError> {
     }
     records.sort();
     records.retain(|record| names.remove(&record.name));
-    let rules = records.last().map(|newest| keeping_rules(&records, newest.retention)).unwrap_or_default();
+    let rules = keeping_rules(&records);
     // Snapshots that have lost their records can only be ordered by name, and are older than the present records.
-    let unrecorded = names.into_iter().map(|name| Snapshot { name, kept_by: None });
-    let recorded =
-        records.iter().zip(rules).map(|(record, rules)| Snapshot { name: record.name, kept_by: Some(rules) });
+    let unrecorded = names.into_iter().map(|name| Snapshot { name, kept_by: None, group: None });
+    let recorded = records.iter().zip(rules).map(|(record, rules)| Snapshot {
+        name: record.name,
+        kept_by: Some(rules),
+        group: Some(record.group),
+    });
     Ok(unrecorded.chain(recorded).collect())
+}
+
+/// Whether different jobs or sources have made the snapshots.
+pub(super) fn has_several_jobs(snapshots: &[Snapshot]) -> bool {
+    BTreeSet::from_iter(snapshots.iter().filter_map(|snapshot| snapshot.group)).len() > 1
+}
+
+/// The names at the top of a snapshot.
+pub(super) async fn entries(
+    context: &Context,
+    snapshot: OsString,
+    route: Vec<OsString>,
+) -> Result<Vec<OsString>, CliError> {
+    let browser = Browser::open(context, snapshot, route).await?;
+    let listed = browser.list("").await;
+    browser.close().await;
+    Ok(listed?
+        .iter()
+        .map(|item| item.path.as_path().as_os_str().to_owned())
+        .filter(|name| name != ".")
+        .collect())
 }
 
 /// The snapshot that `--from` means. Only its name selects a partial one.
@@ -80,9 +106,11 @@ pub(super) fn select<'a>(snapshots: &'a [Snapshot], from: Option<&str>) -> Resul
     Err(match (earlier().next_back(), snapshots.first()) {
         (Some(partial), _) => CliError::general("there is no complete snapshot up to that time")
             .with_hint(format!("--from {} selects the newest one, which lacks some entries", partial.name)),
-        (None, Some(oldest)) => {
-            CliError::general(format!("the oldest snapshot, {}, is newer", oldest.name)).with_hint(LIST)
-        }
+        (None, Some(oldest)) => CliError::general(format!(
+            "the oldest snapshot, {}, is newer than the time of --from",
+            oldest.name
+        ))
+        .with_hint(LIST),
         (None, None) => CliError::general("the directory has no snapshots")
             .with_hint("name the destination that had --retain; `dwcp ls` shows what a directory has"),
     })
@@ -117,8 +145,11 @@ mod tests {
             "2026-01-05T020000Z",
             "2026-01-06T020000Z.partial",
         ];
-        let snapshots =
-            names.map(|name| Snapshot { name: SnapshotName::parse(name.as_bytes()).unwrap(), kept_by: None });
+        let snapshots = names.map(|name| Snapshot {
+            name: SnapshotName::parse(name.as_bytes()).unwrap(),
+            kept_by: None,
+            group: None,
+        });
         let selected = |from| select(&snapshots, from).map(|it| it.name.to_string()).map_err(|it| it.message);
         for (from, index) in [
             (None, 3),

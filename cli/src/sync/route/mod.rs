@@ -5,6 +5,7 @@ mod far_home;
 mod far_paths;
 pub(crate) mod far_program;
 mod install;
+mod snapshots;
 mod temporary;
 
 use std::ffi::OsStr;

@@ -28,6 +28,7 @@ pub(super) async fn open(
         Direction::Fetch => start_pull(context, &mut job, sources, &destination).await?,
         Direction::Send => start_push(context, &mut job, sources, &destination).await?,
     };
+    super::snapshots::complete(&mut job, &sources, &destination)?;
     job.resolved.add_temporary_defaults(direction);
     if pair.has_feature(dwcp_abi::wire::hello::FEATURE_CHANGING_FILES) {
         job.resolved.allow_changing_new_files();

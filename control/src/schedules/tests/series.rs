@@ -76,7 +76,7 @@ impl Series {
 
         let (rights, capabilities) = (Rights::Operator, Capabilities::of_process());
         let now = jiff::Timestamp::from_millisecond(now_ms.cast_signed()).unwrap();
-        let here = Circumstances { rights, capabilities, hold: None, now };
+        let here = Circumstances { peer: b"paris", rights, capabilities, hold: None, now };
         let root = Root::Local { destination: bytes("series") };
         let snapshot = IncomingSnapshot::begin(&root, &mut request, here).unwrap().unwrap();
         let plan =
@@ -119,7 +119,8 @@ impl Series {
 }
 
 fn request(utc_offset_s: i32) -> Request {
-    let terms = SnapshotTerms { rules: b"daily=7,weekly=4,monthly=6", utc_offset_s: utc_offset_s.into() };
+    let terms =
+        SnapshotTerms { rules: b"daily=7,weekly=4,monthly=6", utc_offset_s: utc_offset_s.into(), group: 0 };
     let mut lists = [0; 64];
     let length = ListRecord::Snapshot(terms).encode(&mut lists).unwrap();
     let sync = SyncSpec::parse(&SyncOptions { lists: &lists[..length], ..SyncOptions::NONE }).unwrap();

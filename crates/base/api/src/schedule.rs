@@ -66,6 +66,12 @@ pub struct Schedule {
 }
 
 impl Schedule {
+    /// The [`crate::SyncOptions::retain_group`] of a schedule's runs, which outlasts a change of its sources.
+    #[must_use]
+    pub fn retain_group(name: &str) -> String {
+        format!("schedule {name}")
+    }
+
     /// Whether its last run was no success, or its next one cannot be.
     #[must_use]
     pub fn has_failed(&self) -> bool {

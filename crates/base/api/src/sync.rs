@@ -85,6 +85,10 @@ pub struct SyncOptions {
     /// The offset from UTC of the time zone whose days and months `retain` counts. The default is 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retain_utc_offset_seconds: Option<i32>,
+    /// `retain` removes only the snapshots that were made with the same peer and this text. If it is empty, their sources
+    /// must have been the same.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub retain_group: String,
     /// Set if the transfer is the run of a schedule.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<ScheduleMark>,

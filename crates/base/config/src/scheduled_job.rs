@@ -61,6 +61,8 @@ impl ScheduledJob {
         // A fixed date would be a deadline only once.
         let is_deadline = |now_ms| LocalClock::utc(now_ms).parse_deadline(&self.by).is_ok();
         let period = Duration::from_secs(1)..=Duration::from_millis(366 * DAY_MS);
+        let is_relative =
+            |place: &String| !place.is_empty() && !place.starts_with('/') && !place.contains(':');
         let rules = [
             (
                 self.at.is_empty() && self.every.is_none(),
@@ -75,6 +77,12 @@ impl ScheduledJob {
                 "must be a time such as 06:00 or 'mon 06:00', or a duration such as 4h",
             ),
             (self.sources.0.is_empty() && self.command.0.is_empty(), "sources", "is missing"),
+            (
+                self.sources.0.iter().any(is_relative),
+                "sources",
+                "must be absolute paths, or PEER:EXPORT/PATH",
+            ),
+            (is_relative(&self.destination), "destination", "must be an absolute path, or PEER:EXPORT/PATH"),
             (self.command.0.is_empty() != self.output.is_empty(), "output", "and `command` need each other"),
             (!is_name, "output", "must be the name of a file, without a directory"),
             (
@@ -219,6 +227,12 @@ mod tests {
             ("by: 6am", "before: pg_dump shop > /srv/shop.sql", "runs without a shell"),
             ("by: 6am", "after: ./clean", "absolute path"),
             ("'#*#'", "'#*#", "not closed"),
+            ("[/home,", "[home,", "must be absolute paths"),
+            (
+                "    output: shop.sql\n",
+                "    output: a\n  - {name: b, every: 1h, sources: /a, destination: 'berlin:paris/nightly/'}\n",
+                "is also that of `nightly`",
+            ),
             ("shop.sql", "../shop.sql", "without a directory"),
             ("    output: shop.sql\n", "", "need each other"),
         ] {

@@ -33,10 +33,20 @@ pub(crate) fn check(config: &Config) -> Vec<(String, String)> {
     hooks(&config.exports, &mut violations);
     append_only(&config.exports, &mut violations);
     duplicates("schedules", config.schedules.iter().map(|job| job.name.as_str()), &mut violations);
+    let mut destinations = std::collections::BTreeMap::new();
     for (number, job) in config.schedules.iter().enumerate() {
         let located =
             |(key, message): (&str, &str)| (format!("schedules[{number}].{key}"), message.to_owned());
         violations.extend(job.violations().into_iter().map(located));
+        // A restore takes the newest snapshot, and a mirror would delete the other job's files.
+        let sharing = destinations.insert(job.destination.trim_end_matches('/'), job);
+        if let Some(other) = sharing.filter(|other| !other.retain.is_empty() || !job.retain.is_empty()) {
+            let message = format!(
+                "is also that of `{}`, but snapshots need a directory of their own",
+                shorten(&other.name)
+            );
+            violations.push(located(("destination", &message)));
+        }
     }
     if !config.fleet.data_address.is_empty() {
         address("fleet.data_address".into(), &config.fleet.data_address, &mut violations);

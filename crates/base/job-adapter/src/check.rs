@@ -31,7 +31,8 @@ pub fn check_request(request: &SafeguardedRequest) -> Result<(JobRequest, Option
     if fits_without_lists(&job) {
         return Ok((job, lists));
     }
-    let (sync, lists) = SyncRecord::encode(&request.sync, &job.sources[1..]).map_err(unprocessable)?;
+    let (sync, lists) =
+        SyncRecord::encode(&request.sync, &request.sources, &job.sources[1..]).map_err(unprocessable)?;
     job.options.sync = sync;
     Ok((job, lists))
 }

@@ -33,7 +33,7 @@ impl JobOptions {
     /// # Errors
     /// A message that names the exceeded limit.
     pub fn new(request: &SafeguardedRequest) -> Result<(Self, Option<Vec<u8>>), String> {
-        let (sync, lists) = SyncRecord::encode(&request.sync, &[])?;
+        let (sync, lists) = SyncRecord::encode(&request.sync, &request.sources, &[])?;
         let flags = tree_flags(&request.options);
         let tree = flags.fold(TreeOptions::NONE, |tree, option| tree.with(option.row().tree, true));
         let TransferOptions { streams, priority, bandwidth_limit, filters, .. } = request.options.clone();

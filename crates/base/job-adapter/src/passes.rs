@@ -142,7 +142,7 @@ mod tests {
         let mut sync = SyncOptions::default();
         sync.extra_flags.extend([SyncExtraFlag::DeleteBefore, SyncExtraFlag::FreeWhenFull]);
         sync.flags.extend(moves.then_some(dwcp_api::SyncFlag::RemoveSourceFiles));
-        let sync = SyncRecord::encode(&sync, &[]).unwrap().0;
+        let sync = SyncRecord::encode(&sync, &[], &[]).unwrap().0;
         JobRequest {
             deadline: None,
             direction: dwcp_api::Direction::Send,

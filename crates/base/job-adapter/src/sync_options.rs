@@ -13,9 +13,11 @@ use super::encode::join_paths;
 pub struct SyncRecord(pub Vec<u8>);
 
 impl SyncRecord {
-    /// Returns the record, and the lists if they are too long to be part of it. The lists include `sources`.
+    /// Returns the record, and the lists if they are too long to be part of it. The lists include `sources`, which
+    /// are those of `all_sources` that the command has no room for.
     pub(crate) fn encode(
         sync: &SyncOptions,
+        all_sources: &[PathText],
         sources: &[PathText],
     ) -> Result<(Self, Option<Vec<u8>>), String> {
         if sync.is_empty() && sources.is_empty() {
@@ -41,7 +43,7 @@ impl SyncRecord {
         if sync.long_list.is_some() {
             options.flags = options.flags.with(wire::SyncFlag::LongList);
         }
-        let mut inline = unattached_records(sync)?;
+        let mut inline = unattached_records(sync, all_sources)?;
         if is_attached {
             (options.attached_bytes, options.attached_digest) =
                 (lists.len() as u32, blake3::hash(&lists).into());
@@ -123,11 +125,11 @@ fn flags(sync: &SyncOptions) -> wire::SyncFlags {
 }
 
 /// The records that are read before the attached lists have arrived, by control or by a worker.
-fn unattached_records(sync: &SyncOptions) -> Result<Vec<u8>, String> {
+fn unattached_records(sync: &SyncOptions, sources: &[PathText]) -> Result<Vec<u8>, String> {
     let long_list = sync.long_list.as_ref().map(LongList::id).transpose()?.map(ListRecord::LongList);
     let utc_offset_s = sync.retain_utc_offset_seconds.unwrap_or(0).into();
-    let terms = SnapshotTerms { rules: sync.retain.as_bytes(), utc_offset_s };
-    let snapshot = (!sync.retain.is_empty()).then_some(ListRecord::Snapshot(terms));
+    let terms = || SnapshotTerms { rules: sync.retain.as_bytes(), utc_offset_s, group: group(sync, sources) };
+    let snapshot = (!sync.retain.is_empty()).then(|| ListRecord::Snapshot(terms()));
     let schedule = sync.schedule.as_ref().map(|mark| {
         ListRecord::Schedule(ScheduledRun {
             name: mark.name.as_bytes(),
@@ -140,6 +142,15 @@ fn unattached_records(sync: &SyncOptions) -> Result<Vec<u8>, String> {
         records.extend_from_slice(&buffer[..length]);
     }
     Ok(records)
+}
+
+/// The records of snapshots store the result, so a change of this function would end their removal.
+fn group(sync: &SyncOptions, sources: &[PathText]) -> u32 {
+    let mut parts = Vec::from_iter(sources.iter().map(PathText::as_bytes));
+    parts.sort_unstable();
+    let text =
+        if sync.retain_group.is_empty() { parts.join(&0) } else { sync.retain_group.clone().into_bytes() };
+    u32::from_le_bytes(std::array::from_fn(|at| blake3::hash(&text).as_bytes()[at]))
 }
 
 fn lists(sync: &SyncOptions, sources: &[PathText]) -> Result<Vec<u8>, String> {

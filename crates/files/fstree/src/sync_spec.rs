@@ -40,6 +40,7 @@ pub struct SyncSpec {
 pub(crate) struct Terms {
     pub(crate) retention: Retention,
     pub(crate) utc_offset_s: i32,
+    pub(crate) group: u32,
 }
 
 impl Terms {
@@ -47,7 +48,11 @@ impl Terms {
         let retention =
             String::from_utf8_lossy(terms.rules).parse().map_err(|why| format!("--retain: {why}"))?;
         let limit = i64::from(UTC_OFFSET_S_MAX);
-        Ok(Self { retention, utc_offset_s: terms.utc_offset_s.clamp(-limit, limit) as i32 })
+        Ok(Self {
+            retention,
+            utc_offset_s: terms.utc_offset_s.clamp(-limit, limit) as i32,
+            group: terms.group,
+        })
     }
 }
 

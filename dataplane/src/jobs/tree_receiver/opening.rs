@@ -127,7 +127,9 @@ pub(super) fn open(
     if let Some(backups) = &resources.backup_dir {
         end.check_backup_dir(&tree.request.backup_dir, backups.canonical.clone(), &destination)?;
     }
-    let here = Circumstances { rights, capabilities, hold: append_only, now: jiff::Timestamp::now() };
+    let peer_name = node.peer_name(job.peer);
+    let peer = if node.config().temporary.is_none() { &peer_name.0[..] } else { &[] };
+    let here = Circumstances { peer, rights, capabilities, hold: append_only, now: jiff::Timestamp::now() };
     let snapshot = IncomingSnapshot::begin(&root, &mut tree.request, here)?;
     if let Some(snapshot) = &snapshot {
         plan = Plan::resolve(&tree.request, &describe(node, &tree), rights, capabilities)?;

@@ -27,6 +27,35 @@ fn a_partial_snapshot_displaces_nothing_and_a_mirror_deletes_nothing() {
 }
 
 #[test]
+fn a_job_removes_only_its_own_snapshots() {
+    Host::new().must(
+        "mkdir www mail; touch www/page mail/inbox
+         for source in www mail mail; do dwcp sync --retain last=1 $source far:shared; done
+         test -f shared/2*/www/page; test -f shared/2*/mail/inbox",
+    );
+}
+
+#[test]
+fn a_destination_inside_the_source_is_left_out() {
+    Host::new().must(
+        "mkdir -p s/b; touch s/b/file t
+         for run in 1 2; do dwcp sync --retain last=1 s/ 's/[b]*'; done; test \"$(ls -A 's/[b]*/latest/')\" = b
+         rm -r 's/[b]*'; for run in 1 2; do dwcp sync --retain last=1 s t s/b/in; done; test \"$(ls -A s/b/in/latest/s/b)\" = file",
+    );
+}
+
+#[test]
+fn a_restore_leaves_the_mode_of_its_existing_directory() {
+    Host::new().must(
+        "mkdir -p s/d; touch s/d/file s/.hidden 's/#a*'; chmod 750 s; dwcp sync --retain last=1 s/ far:series
+         mkdir -m 1777 public private; chmod 700 private
+         dwcp snapshots restore far:series --into public; dwcp snapshots restore series --overwrite --into private
+         dwcp snapshots restore series --into new; for copy in public private new; do diff -r s $copy; done
+         test \"$(stat -c %a public private new | xargs)\" = '1777 700 750'",
+    );
+}
+
+#[test]
 fn a_confined_key_can_only_add_snapshots_and_gets_its_owners_back() {
     if !require(&[Need::Owners]) {
         return;

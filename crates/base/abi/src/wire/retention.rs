@@ -13,6 +13,8 @@ records! {
         pub rules: &'a [u8],
         /// The offset from UTC of the owner's time zone, whose days and months the rules count.
         pub utc_offset_s: i64,
+        /// Identifies the job across its runs. The rules remove only the snapshots of the same job.
+        pub group: u32,
     }
 
     /// The job is a run of its owner's schedule.

@@ -82,7 +82,7 @@ fn long_list() {
 #[test]
 fn snapshots_and_schedules() {
     use dwcp_abi::wire::{ScheduledRun, SnapshotTerms};
-    let snapshot = ListRecord::Snapshot(SnapshotTerms { rules: b"daily=1", utc_offset_s: -2 });
+    let snapshot = ListRecord::Snapshot(SnapshotTerms { rules: b"daily=1", utc_offset_s: -2, group: 6 });
     let run = ListRecord::Schedule(ScheduledRun { name: b"n", success_within_s: 3 });
     let expected = dwcp_abi::disk::ExpectedSchedule {
         peer: b"p",

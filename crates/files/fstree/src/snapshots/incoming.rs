@@ -24,7 +24,9 @@ use crate::sync_spec::Terms;
 
 /// What the receiving node contributes to a snapshot.
 #[derive(Debug, Clone, Copy)]
-pub struct Circumstances {
+pub struct Circumstances<'a> {
+    /// The name of the sending node, or nothing if that is a temporary one.
+    pub peer: &'a [u8],
     /// The rights of the job's owner.
     pub rights: Rights,
     /// The rights of this process.
@@ -53,8 +55,8 @@ impl IncomingSnapshot {
     ///
     /// # Errors
     /// The options or the rights do not allow a snapshot, another job has the lock, or the storage fails.
-    pub fn begin(root: &Root, request: &mut Request, here: Circumstances) -> Result<Option<Self>, Cause> {
-        let Some(Terms { retention, utc_offset_s }) = request.sync.snapshot else { return Ok(None) };
+    pub fn begin(root: &Root, request: &mut Request, here: Circumstances<'_>) -> Result<Option<Self>, Cause> {
+        let Some(Terms { retention, utc_offset_s, group }) = request.sync.snapshot else { return Ok(None) };
         check_options(request, here.rights)?;
         if here.hold.is_some() {
             check_outside_of_series(root)?;
@@ -76,7 +78,9 @@ impl IncomingSnapshot {
             series = Some(locked);
         }
         let name = SnapshotName { time: free_time(&contents, here.now)?, is_partial: false };
-        let record = Record { serial: contents.next_serial(), name, utc_offset_s, retention };
+        let peer = u32::from_le_bytes(std::array::from_fn(|at| blake3::hash(here.peer).as_bytes()[at]));
+        let record =
+            Record { serial: contents.next_serial(), name, utc_offset_s, retention, group: group ^ peer };
         let is_resumed = series.is_some() && contents.names.contains(INCOMING.as_bytes());
         let root = root.with_destination(root.destination().to_vec()).map_err(failure)?;
         let snapshot = Self { root, series, earlier: contents.records, record, hold: here.hold };
@@ -157,7 +161,11 @@ impl IncomingSnapshot {
                 totals.failures.push(Failure::new(refusal(errno, action, root.destination()), b"", None));
             }
         }
-        let text = describe(&record, records.len() - removed.len(), &removed, series.is_none());
+        let others = records.iter().filter(|other| other.group != record.group).count();
+        let mut text = describe(&record, records.len() - others - removed.len(), &removed, series.is_none());
+        if others > 0 {
+            text += &format!("; {others} of other jobs or sources stay, and only their own runs remove them");
+        }
         let note = Cause::new(CauseKind::Snapshot, text).with_path(record.name.to_string().as_bytes());
         totals.changes.notes.push(note.at(Side::Receiver));
         Ok(())
@@ -245,7 +253,7 @@ fn check_directory(
     root: &Root,
     directory: Option<&OwnedFd>,
     contents: &Contents,
-    here: Circumstances,
+    here: Circumstances<'_>,
 ) -> Result<(), Cause> {
     let refuse = |text| Err(Cause::new(ErrorCode::Forbidden, text).with_path(root.destination()));
     if directory.is_some_and(has_foreign_latest) {
@@ -282,7 +290,7 @@ fn open_series(root: &Root, request: &Request) -> Result<Option<OwnedFd>, Cause>
 
 /// Whether the owners would be lost unless they were kept in attributes. If the file system has no attributes either,
 /// the receiver reports the loss as for any job.
-fn must_fake_owners(directory: &OwnedFd, request: &Request, here: Circumstances) -> bool {
+fn must_fake_owners(directory: &OwnedFd, request: &Request, here: Circumstances<'_>) -> bool {
     let may_set_owners = here.capabilities.changes_owners
         && !matches!(here.rights, Rights::Export { is_privileged: false, .. });
     request.tree.has(TreeOptions::OWNER)

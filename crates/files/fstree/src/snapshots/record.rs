@@ -32,7 +32,7 @@ impl fmt::Display for SnapshotName {
     }
 }
 
-/// What the receiver knew when it made a snapshot, as in `17_2027-01-10T020000Z_3600_daily=14,weekly=8`.
+/// What the receiver knew when it made a snapshot, as in `17_2027-01-10T020000Z_3600_daily=14,weekly=8_5f3a09c1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Record {
     /// The position in the series. The names cannot give the order, because a clock can jump.
@@ -43,6 +43,8 @@ pub struct Record {
     pub utc_offset_s: i32,
     /// The rules of the job.
     pub retention: Retention,
+    /// Identifies the job and its peer. Several jobs may share a directory, and none may remove the others' snapshots.
+    pub group: u32,
 }
 
 impl Record {
@@ -56,6 +58,7 @@ impl Record {
             name: SnapshotName::parse(fields.next()?.as_bytes())?,
             utc_offset_s: fields.next()?.parse().ok()?,
             retention: fields.next()?.parse().ok()?,
+            group: u32::from_str_radix(fields.next()?, 16).ok()?,
         };
         (record.utc_offset_s.unsigned_abs() <= UTC_OFFSET_S_MAX && record.to_string() == file)
             .then_some(record)
@@ -64,8 +67,8 @@ impl Record {
 
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { serial, name, utc_offset_s, retention } = self;
-        write!(f, "{serial}_{name}_{utc_offset_s}_{retention}")
+        let Self { serial, name, utc_offset_s, retention, group } = self;
+        write!(f, "{serial}_{name}_{utc_offset_s}_{retention}_{group:08x}")
     }
 }
 
@@ -79,12 +82,12 @@ mod tests {
 
     use super::*;
 
-    const STORED: &str = "17_2027-01-10T020000Z.partial_-3600_daily=14,yearly=all";
+    const STORED: &str = "17_2027-01-10T020000Z.partial_-3600_daily=14,yearly=all_0000002a";
 
     #[test]
     fn a_stored_record_keeps_its_meaning() {
         let record = Record::parse(STORED.as_bytes()).unwrap();
-        assert_eq!((record.serial, record.utc_offset_s), (17, -3600));
+        assert_eq!((record.serial, record.utc_offset_s, record.group), (17, -3600, 42));
         assert_eq!((record.name.time.as_second(), record.name.is_partial), (1_799_546_400, true));
     }
 

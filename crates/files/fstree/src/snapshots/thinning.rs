@@ -9,16 +9,22 @@ use jiff::tz::Offset;
 
 use super::Record;
 
-/// For each record, the rules that keep it. `records` are in the order of their serial numbers.
+/// For each record, the rules of its group's last job that keep it. `records` are in the order of their serial numbers.
 #[must_use]
-pub fn keeping_rules(records: &[Record], retention: Retention) -> Vec<Vec<KeepRule>> {
-    rules_with_offset(records, retention, None)
+pub fn keeping_rules(records: &[Record]) -> Vec<Vec<KeepRule>> {
+    let mut groups = BTreeMap::<u32, Vec<Record>>::new();
+    records.iter().for_each(|record| groups.entry(record.group).or_default().push(*record));
+    let of_group =
+        |group: &[Record]| rules_with_offset(group, group[group.len() - 1].retention, None).into_iter();
+    let mut rules = BTreeMap::from_iter(groups.iter().map(|(key, group)| (*key, of_group(group))));
+    records.iter().filter_map(|record| rules.get_mut(&record.group)?.next()).collect()
 }
 
 /// The snapshots to remove once the last of `records` is published. `hold` is set in an append-only export.
 pub(super) fn expired(records: &[Record], hold: Option<Duration>, now: Timestamp) -> Vec<Record> {
     let Some(newest) = records.last() else { return Vec::new() };
-    let rules = keeping_rules(records, newest.retention);
+    let records = &Vec::from_iter(records.iter().filter(|record| record.group == newest.group).copied());
+    let rules = keeping_rules(records);
     let mut by_own_terms = BTreeMap::new();
     let mut expired = Vec::new();
     for (index, record) in records.iter().enumerate() {
@@ -94,7 +100,7 @@ mod tests {
 
     /// Each line has a name, an offset and rules.
     fn series(lines: &[&str]) -> Vec<Record> {
-        let record = |(serial, line)| Record::parse(format!("{serial}_{line}").as_bytes()).unwrap();
+        let record = |(serial, line)| Record::parse(format!("{serial}_{line}_00000000").as_bytes()).unwrap();
         lines.iter().enumerate().map(record).collect()
     }
 
@@ -115,7 +121,13 @@ mod tests {
             // The first night is 1 January 2027, and the last is a Friday.
             let time = Timestamp::from_second(1_798_768_800 + night * 86_400).unwrap();
             let name = SnapshotName { time, is_partial: false };
-            records.push(Record { serial: night.cast_unsigned(), name, utc_offset_s: 0, retention });
+            records.push(Record {
+                serial: night.cast_unsigned(),
+                name,
+                utc_offset_s: 0,
+                retention,
+                group: 0,
+            });
             let expired = expired(&records, None, time);
             records.retain(|record| !expired.contains(record));
         }
