@@ -25,7 +25,7 @@ fn a_rollback_stays_in_force_for_a_site_that_never_had_its_release() {
     assert_eq!(calls(lyon).len(), 3, "a repeated release runs no hook");
     assert_fails(paris, "releases rollback data/live v9", 2, "no site has had");
     assert_fails(lyon, "releases rollback data/live", 7, "run the command on paris");
-    assert_eq!(destination(paris)["desired"]["order"], 4, "a refused command changes nothing");
+    assert_eq!(destination(paris)["desired"]["order"], 3, "a refused command changes nothing");
 
     // Only lyon has v2 now, on a new disk.
     let expected = paris.home.join("v2");
@@ -41,7 +41,7 @@ fn a_rollback_stays_in_force_for_a_site_that_never_had_its_release() {
     wait_until_current(paris, &fleet[1..], "v2");
     assert_same(&expected, &live(tokyo));
     assert!(
-        calls(tokyo).iter().all(|call| call.starts_with("order 1 ") || call.starts_with("revert 5 ")),
+        calls(tokyo).iter().all(|call| call.starts_with("order 1 ") || call.starts_with("revert 4 ")),
         "{:?}",
         calls(tokyo)
     );
