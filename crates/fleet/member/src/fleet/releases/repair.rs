@@ -226,6 +226,12 @@ async fn ask_all(
         }
     }
     let answers = calls.join_all().await;
+    for (name, _) in answers.iter().filter(|(_, answer)| matches!(answer, Ok(Checked::Reopened))) {
+        let id = requests[name].order;
+        if let Some(end) = ledgers.get(&id).and_then(|ledger| ledger.ends.get(name)) {
+            fleet.orders.book_mut().void_end(id, name, end.at_ms);
+        }
+    }
     let deadline = fleet.now().instant + RECORD_DELAY_MAX;
     while fleet.now().instant < deadline {
         let now = current_ledgers(fleet, requests);

@@ -308,6 +308,15 @@ impl Book {
         trees
     }
 
+    /// Forgets the end of a part that its site has reopened. Its record may come and go between two looks at the ledgers,
+    /// and the end that gossip or a completion has brought would then stay.
+    pub(crate) fn void_end(&mut self, id: OrderId, site: &str, at_ms: u64) {
+        if let Some(ends) = self.completions.get_mut(&id) {
+            ends.retain(|name, end| name != site || end.at_ms > at_ms);
+        }
+        self.deleted_ends.insert((id, site.to_owned()), at_ms);
+    }
+
     fn note_deleted_ends(&mut self, ledgers: &Ledgers) {
         let is_deleted =
             |id: &OrderId, name: &String| ledgers.get(id).is_some_and(|now| !now.ends.contains_key(name));
