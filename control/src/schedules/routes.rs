@@ -97,5 +97,5 @@ async fn find(handle: &SchedulesHandle, name: &str) -> Result<Schedule, ApiError
     let names = Vec::from_iter(table.configured().map(|entry| entry.job.name.as_str()));
     let detail = "no schedule has this name: `dwcp schedules` lists them";
     let unknown = ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_SCHEDULE, "Unknown schedule", detail);
-    Err(unknown.with_nearest(dwcp_config::nearest(name, names.into_iter())))
+    Err(unknown.with_nearest(dwcp_config::nearest(name, names)))
 }

@@ -72,7 +72,7 @@ impl ScheduledJob {
             (!self.at.is_empty() && self.every.is_some(), "every", "cannot be combined with `at`"),
             (self.every.is_some_and(|every| !period.contains(&every)), "every", "must be from 1s to 366d"),
             (
-                !self.by.is_empty() && !(is_deadline(1000 * DAY_MS) && is_deadline(2000 * DAY_MS)),
+                !self.by.is_empty() && ![1000 * DAY_MS, 2000 * DAY_MS].into_iter().all(is_deadline),
                 "by",
                 "must be a time such as 06:00 or 'mon 06:00', or a duration such as 4h",
             ),
