@@ -377,6 +377,7 @@ fn alerts(session: &mut Session) {
         tests.arg("--test-threads=16");
         checked(tests.env("DWCP_TEST_PROMETHEUS", prometheus).env("DWCP_TEST_DAEMONS", "64"))
     };
+    session.step("a stopped sender under Prometheus", || run("fleet::unattended::schedules"));
     session.step("faults under Prometheus", || run("fleet::unattended::faults"));
     // An overloaded machine raises the alerts on latency, so this test runs alone.
     session.step("ordinary work under Prometheus", || run("fleet::unattended::ordinary"));

@@ -15,7 +15,8 @@ export function scheduleCards({ schedules: list }, view) {
 
 /** @param {Snapshot} snapshot @returns {Generator<import("./attention.js").Finding>} */
 export function* scheduleFindings({ schedules: list }) {
-  const { schedules = [], incoming = [] } = list ?? {};
+  if (!list) return;
+  const { schedules, incoming } = list;
   /** @type {(name: string, at: string | null | undefined) => string} */
   const since = (name, at) => `${name}: ${at ? `the last success was at ${time(at)}` : "no run has succeeded"}`;
   const troubles = {
@@ -54,20 +55,25 @@ function ownTable(schedules, view) {
 
 /** @param {Api.IncomingSchedule[]} schedules @param {View} view */
 function incomingTable(schedules, view) {
-  const state = (/** @type {Api.IncomingSchedule} */ other) => other.overdue ? "overdue" : other.last_success_at ? "done" : "new";
-  const rows = schedules.filter(other => view.matches(other.peer, other.name, other.destination, state(other)));
+  const rows = schedules.filter(other => view.matches(other.peer, other.name, other.destination, incomingState(other)));
   return table({
     rows: rows.sort((first, second) => Number(second.overdue) - Number(first.overdue)),
     key: other => `${other.peer}:${other.name}`,
     rowsMax: rowLimit(view, 20),
     columns: [
       { title: "Schedule", kind: "name", cell: other => `${other.peer}:${other.name}` },
-      { title: "State", kind: "state", cell: other => badge(state(other)) },
+      { title: "State", kind: "state", cell: other => badge(incomingState(other)) },
       { title: "Last success", cell: other => other.last_success_at ? time(other.last_success_at) : "never" },
       { title: "Overdue from", cell: other => time(other.overdue_at) },
       { title: "Destination", kind: "text", cell: other => other.destination },
     ],
   });
+}
+
+/** @param {Api.IncomingSchedule} other */
+function incomingState(other) {
+  if (other.overdue) return "overdue";
+  return other.last_success_at ? "done" : "new";
 }
 
 /**
