@@ -263,6 +263,21 @@ fn every_promotion_names_the_failures_that_it_passes_over() {
 }
 
 #[test]
+fn an_interrupted_hook_does_not_hide_the_output_of_other_sites() {
+    let mut shops = on_v1(2);
+    shops.0.behaviours.insert(2, Behaviour::Resets);
+    shops.release("land=fr", 2, json!({"canaries": "n1"}));
+    shops.0.run(60);
+    shops.0.behaviours.insert(2, Behaviour::Fails);
+    shops.dwcp("releases promote till/live").unwrap();
+    shops.0.run(60);
+    shops.dwcp("releases abort till/live").unwrap();
+    let failure = shops.listed().failed.unwrap().failure.unwrap();
+    assert_eq!(failure.sites, ["n1", "n2"]);
+    assert_eq!(failure.hook_output.as_deref(), Some("cannot load build 2"));
+}
+
+#[test]
 fn a_hook_that_resets_its_machine_is_named_after_the_abort() {
     let mut shops = on_v1(1);
     shops.0.behaviours.insert(2, Behaviour::Resets);

@@ -57,14 +57,6 @@ fn the_sites_that_change_are_those_of_the_preview() {
     check_seeds(previews::run, drawn.len() as u64, &Vec::from_iter(situations));
 }
 
-/// In this run, a restart interrupts the hook of the first site, and the hooks of two others fail with a message.
-#[test]
-fn an_interrupted_hook_does_not_hide_the_output_of_other_sites() {
-    let report = releases::run(1_397_457_615, false);
-    assert!(report.situations.contains_key("listed failures"), "{report:?}");
-    assert!(report.violations.is_empty(), "{report:?}");
-}
-
 #[test]
 fn a_seed_determines_its_run() {
     for seed in 0..3 {
