@@ -46,7 +46,10 @@ pub(super) async fn run(context: &Context, arguments: &Renew) -> Result<Code, Cl
     let previous = Previous::read(&certificate)?;
     check_is_key(&key)?;
     // A certificate is of no use without its key, so it then counts as missing.
-    if let Some(existing) = previous.as_ref().filter(|_| arguments.if_missing && key.exists()) {
+    if arguments.if_missing
+        && key.exists()
+        && let Some(existing) = previous.as_ref()
+    {
         existing.check_fulfils(arguments, &certificate)?;
         let kept = Renewed {
             schema: SCHEMA,

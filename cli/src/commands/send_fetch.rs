@@ -20,7 +20,7 @@ use crate::{deadline, output, progress, submission, sync};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
     let mut request = send_request(arguments)?;
-    let proof = arguments.proof.as_deref().filter(|_| !request.options.dry_run);
+    let proof = if request.options.dry_run { None } else { arguments.proof.as_deref() };
     if let Some(directory) = proof {
         if is_stream(&request) {
             return Err(CliError::usage("--proof does not apply to a stream")

@@ -34,7 +34,8 @@ pub(super) async fn add(context: &Context, arguments: NewSchedule) -> Result<Cod
             &format!("The schedule {name} already has these settings"),
             |change| {
                 let is_new = change.changes.iter().any(|change| change.key == format!("schedules.{name}"));
-                for change in change.changes.iter().filter(|_| !is_new) {
+                let edits = if is_new { &[][..] } else { &change.changes[..] };
+                for change in edits {
                     let shown = |text: &str| if text.is_empty() { "(none)".to_owned() } else { plain(text) };
                     context.result(&format!(
                         "{}: {} -> {}\n",

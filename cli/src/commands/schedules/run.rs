@@ -22,7 +22,8 @@ pub(super) async fn start(context: &Context, name: &str, detaches: bool) -> Resu
     let mut is_followed = context.json;
     let mut interrupts = Interrupts::new()?;
     while run.state == RunState::Running && !detaches {
-        if let Some(transfer) = run.transfer.filter(|_| !std::mem::replace(&mut is_followed, true)) {
+        if !is_followed && let Some(transfer) = run.transfer {
+            is_followed = true;
             let following =
                 Following { progress: Progress::Auto, cancel_on_interrupt: false, strict_deadline: false };
             let code = progress::run_with_quote(context, transfer, following, None).await?;

@@ -29,16 +29,21 @@ pub(in crate::commands) async fn restore(
     check_targets(&arguments, &paths)?;
     let snapshots = series::read(context, place, arguments.rsync.route_words()?).await?;
     let name = series::select(&snapshots, arguments.from.as_deref())?.name;
+    // The newest snapshot may be that of another job, and restoring its files would look like a success.
+    let is_named =
+        arguments.from.as_deref().is_some_and(|from| from.trim_end_matches('/') == name.to_string());
+    if series::has_several_jobs(&snapshots) && !is_named {
+        return Err(CliError::new(
+            Code::Refused,
+            "different jobs or sources have made the snapshots there, so nothing was restored",
+        )
+        .with_hint(format!("name one, as in --from {name}; `dwcp snapshots list` shows the job of each")));
+    }
     context.note(&format!("restoring from the snapshot {name}"));
     if let Some(newest) = snapshots.last().filter(|newest| newest.name.is_partial && arguments.from.is_none())
     {
         context
             .note(&format!("a newer snapshot lacks some entries; --from {} selects that one", newest.name));
-    }
-    if series::has_several_jobs(&snapshots) {
-        context.note(
-            "different jobs or sources have made the snapshots there; `dwcp snapshots list` tells them apart",
-        );
     }
     // The name is fixed, so that a run which moves `latest` meanwhile changes nothing.
     let snapshot = below(place, format!("{name}/").as_ref());

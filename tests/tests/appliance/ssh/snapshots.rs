@@ -31,7 +31,9 @@ fn a_job_removes_only_its_own_snapshots() {
     Host::new().must(
         "mkdir www mail; touch www/page mail/inbox
          for source in www mail mail; do dwcp sync --retain last=1 $source far:shared; done
-         test -f shared/2*/www/page; test -f shared/2*/mail/inbox",
+         test -f shared/2*/www/page; test -f shared/2*/mail/inbox
+         dwcp snapshots restore shared --into back 2>&1 | grep 'different jobs'; test ! -e back
+         dwcp snapshots restore shared --from $(readlink shared/latest) --into back; test -f back/mail/inbox",
     );
 }
 
